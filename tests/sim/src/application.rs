@@ -1,7 +1,7 @@
-//! A small application behind each replica: it folds committed commands into a digest, and counts epochs.
+//! A minimal replicated application. It hashes committed commands into a digest and tracks the epoch.
 //!
-//! It knows nothing of blocks' certificates and decides nothing. Invariant: equal sequences of commands give
-//! equal digests, whatever the block boundaries.
+//! It ignores block certificates and makes no decisions. Invariant: equal command sequences give equal
+//! digests, regardless of block boundaries.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_consensus::Block;
@@ -9,7 +9,7 @@ use quorate_cycle::Ending;
 use quorate_documents::root::{ROOT_TYPE, Root};
 use quorate_types::{Digest, Envelope, Epoch, Hasher, SecretKey, from_strict_json};
 
-/// The folded state.
+/// The application state: a running digest of the committed commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Application {
     digest: Digest,
@@ -25,7 +25,8 @@ impl Default for Application {
 }
 
 impl Application {
-    /// Folds a block's commands in, up to one that ends the epoch: those behind it are void. Gives that one's body.
+    /// Applies a block's commands. If one ends the epoch, discards the commands after it and returns its
+    /// body.
     pub fn apply(&mut self, block: &Block) -> Option<Vec<u8>> {
         for command in block.payload().commands() {
             let mut hasher = Hasher::default();
@@ -42,31 +43,32 @@ impl Application {
         None
     }
 
-    /// The digest of all commands so far, in their order.
+    /// Returns the digest of all commands applied so far, in order.
     #[must_use]
     pub const fn digest(&self) -> Digest {
         self.digest
     }
 
-    /// The epoch that the next command belongs to.
+    /// Returns the epoch that the next command belongs to.
     #[must_use]
     pub const fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// How many commands there were.
+    /// Returns the number of commands applied.
     #[must_use]
     pub const fn commands(&self) -> u64 {
         self.commands
     }
 }
 
-/// Whether a command's body is a root that ends this epoch, as the state at its end begins with it.
+/// Returns whether a command body holds the root of the next epoch, in the format that starts an epoch's
+/// final state.
 fn ends(body: &[u8], epoch: Epoch) -> bool {
     next_root(body).is_some_and(|root| root.epoch == epoch.next())
 }
 
-/// The root in the command that ended an epoch, if its owner has signed it.
+/// Extracts the next root from the command that ended an epoch. Returns `None` unless the owner signed it.
 #[must_use]
 pub fn next_root(body: &[u8]) -> Option<Root> {
     let next = Envelope::from_json(&Ending::next_in(body)?).ok()?;
@@ -74,7 +76,7 @@ pub fn next_root(body: &[u8]) -> Option<Root> {
     from_strict_json(next.unverified_body()).ok()
 }
 
-/// Who signs roots.
+/// Returns the owner key that signs roots.
 #[must_use]
 pub fn owner() -> SecretKey {
     SecretKey::from_seed(&[200; 32])

@@ -1,7 +1,8 @@
-//! The rules of changes of policies, restated from their documentation: whose signatures count, and which policies are in
-//! force.
+//! An independent model of policy voting, written from the documentation: which signatures count, and which
+//! policies are in force.
 //!
-//! It keeps whole lists where the fold keeps digests. Invariant: a list that enough owners want is in force, and no other.
+//! It stores full policy lists where the fold stores digests. Invariant: a list takes effect if and only if
+//! enough owners vote for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,33 +11,33 @@ use quorate_documents::policy::Policy;
 use quorate_knowledge::{log::change::PolicyChange, operator_request::OperatorAction};
 use quorate_types::{Digest, UnixMillis};
 
-/// What operators want, and what is in force.
+/// The operators' pending policy votes and the policies in force.
 #[derive(Debug)]
 pub(crate) struct Ballots {
     in_force: Vec<Policy>,
-    /// Of each operator what it wants, and until when.
+    /// The policy list that each operator voted for, and when the vote expires.
     wanted: BTreeMap<u8, (Vec<Policy>, UnixMillis)>,
-    /// Who signed for those in force, until the fold tells of it.
+    /// The signers of the latest policy change, until the fold reports that change.
     untold: Option<BTreeSet<u8>>,
 }
 
 impl Ballots {
-    /// These are in force.
+    /// Creates the model with the given policies in force.
     pub(crate) const fn new(in_force: Vec<Policy>) -> Self {
         Self { in_force, wanted: BTreeMap::new(), untold: None }
     }
 
-    /// The digest of the policies in force.
+    /// Returns the digest of the policies in force.
     pub(crate) fn in_force(&self) -> Digest {
         Digest::of_value(&self.in_force)
     }
 
-    /// Whether a policy with this digest is in force.
+    /// Returns whether a policy with this digest is in force.
     pub(crate) fn has(&self, policy: Digest) -> bool {
         self.in_force.iter().any(|known| Digest::of_value(known) == policy)
     }
 
-    /// Whether an operator's request may take effect.
+    /// Returns whether an operator's request may take effect.
     pub(crate) fn may(&self, by: u8, request: &OperatorAction) -> bool {
         match request {
             OperatorAction::ChangePolicies { in_force, policies, .. } => {
@@ -55,7 +56,7 @@ impl Ballots {
         }
     }
 
-    /// A request takes effect.
+    /// Applies an operator's request to the model.
     pub(crate) fn take(
         &mut self,
         by: u8,
@@ -88,10 +89,10 @@ impl Ballots {
         }
     }
 
-    /// The fold says that other policies are in force.
+    /// Checks a policy change that the fold reported against the model.
     ///
     /// # Errors
-    /// When they are not, or others signed for them.
+    /// Fails if the model expects no change, different policies or different signers.
     pub(crate) fn told(&mut self, change: &PolicyChange) -> Result<(), String> {
         let signers = self.untold.take().ok_or("policies changed that too few owners signed for")?;
         let names: BTreeSet<String> = signers.into_iter().map(operator_name).collect();
@@ -104,10 +105,10 @@ impl Ballots {
         Ok(())
     }
 
-    /// At the end of a block nothing is left to tell.
+    /// Checks at the end of a block that the fold has reported every expected policy change.
     ///
     /// # Errors
-    /// When policies should be in force of which the fold did not tell.
+    /// Fails if a change should have taken effect but was not reported.
     pub(crate) fn settled(&self) -> Result<(), String> {
         match &self.untold {
             None => Ok(()),

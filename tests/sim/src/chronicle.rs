@@ -1,7 +1,8 @@
-//! What a run's committee came to hold of its members, and when each replica knew it.
+//! Records the committee's conduct verdicts during a run, and when the replicas applied each one.
 //!
-//! It restates one promise without the fold's rules. Invariant: no replica that keeps the rules and has its whole journal loses influence or
-//! weight, falls below a standing of 60, is proposed for removal, or is held to have signed a false statement.
+//! It checks one guarantee independently of the fold. Invariant: an honest replica with an intact journal
+//! never loses influence or weight, falls below a standing of 60, is proposed for removal, or is found to
+//! have signed a false statement.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,26 +15,26 @@ use quorate_knowledge::{
 };
 use quorate_types::{Height, ReplicaIndex};
 
-/// What one block said of replicas.
+/// The evidence and conduct facts that one block produced.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Entry {
-    /// The evidence that it logged.
+    /// The offender and kind of each piece of evidence that the block logged.
     pub proven: Vec<(ReplicaIndex, EvidenceKind)>,
-    /// Its facts.
+    /// The conduct facts that the block produced.
     pub facts: Vec<Fact>,
-    /// When the window ended that it closed.
+    /// The end time of the window that the block closed, if any.
     pub window_end_ms: Option<u64>,
-    /// When the last replica that folded it first did so.
+    /// The time at which the slowest replica first applied the block.
     pub known_ms: u64,
     known_by: BTreeSet<ReplicaIndex>,
 }
 
-/// All such blocks of a run.
+/// All blocks of a run that produced evidence or conduct facts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Chronicle {
-    /// By height.
+    /// The record of each such block, keyed by height.
     pub entries: BTreeMap<Height, Entry>,
-    /// When the first replica held the first evidence.
+    /// The time at which any replica first detected evidence.
     pub witnessed_ms: Option<u64>,
 }
 
@@ -42,7 +43,8 @@ impl Chronicle {
         self.witnessed_ms.get_or_insert(now_ms);
     }
 
-    /// Takes what a replica folded; says how that harms a sound replica, if it does.
+    /// Records a block that a replica applied. Returns a violation message if the block penalizes a correct
+    /// replica.
     pub(crate) fn folded(
         &mut self,
         now_ms: u64,
@@ -75,7 +77,7 @@ impl Chronicle {
         harm.map(|fact| format!("a sound replica pays: {fact}"))
     }
 
-    /// All facts in order, each with its block.
+    /// Returns all conduct facts in order, each with its block's record.
     pub fn facts(&self) -> impl Iterator<Item = (&Entry, &Fact)> {
         self.entries.values().flat_map(|entry| entry.facts.iter().map(move |fact| (entry, fact)))
     }

@@ -1,6 +1,8 @@
-//! What the committee makes of each adversary, and of honest replicas in trouble: the table of `docs/conduct.md`.
+//! Generates the table in `docs/conduct.md`, which shows how the committee responds to each adversary and to
+//! honest replicas with faults.
 //!
-//! Each row is one run of four replicas in calm weather, with windows of 10 s and responses on. Invariant: the one in trouble is r1.
+//! Each row is one run of four replicas with no other faults, 10 s windows and responses enabled. Invariant:
+//! the faulty or Byzantine replica is r1.
 
 use clap::ValueEnum as _;
 use std::{collections::BTreeSet, fmt, sync::Arc};
@@ -12,16 +14,16 @@ use crate::{
 use quorate_knowledge::conduct::{Fact, Response, ThreatLevel, listed};
 use quorate_types::{Protocol, ReplicaIndex};
 
-/// How long trouble lasts; ten more windows follow.
+/// How long the fault or attack lasts. The run then continues for ten more windows.
 pub const TROUBLE_MS: u64 = 300_000;
 
-/// Who is in trouble, or makes it.
+/// The replica that is faulty or Byzantine.
 pub const SUBJECT: ReplicaIndex = ReplicaIndex::new(1);
 
-/// The table's first lines.
+/// The header rows of the Markdown table.
 pub const HEADING: &str = "| r1 | seen, after seconds | followed | highest threat | in the end | honest ones noted |\n|---|---|---|---|---|---|";
 
-/// A run in which all keep the rules, and nothing fails.
+/// Returns a scenario with only honest replicas and no faults.
 #[must_use]
 pub fn calm(replicas: usize, protocol: Protocol) -> Scenario {
     let everybody: Vec<_> = (0..).map(ReplicaIndex::new).take(replicas).collect();
@@ -34,17 +36,17 @@ pub fn calm(replicas: usize, protocol: Protocol) -> Scenario {
     }
 }
 
-/// One run.
+/// One row of the conduct table: the result of one run.
 #[derive(Debug)]
 pub struct Row {
-    /// What r1 is.
+    /// The fault or adversary kind of r1.
     pub name: String,
-    /// What came of it.
+    /// The outcome of the run.
     pub outcome: Outcome,
     is_honest: bool,
 }
 
-/// Runs all rows by a protocol.
+/// Runs the scenario of every row with the given protocol.
 pub fn rows(protocol: Protocol) -> impl Iterator<Item = Row> {
     let (other, for_ms) = (ReplicaIndex::new(2), TROUBLE_MS);
     let crash =
@@ -74,7 +76,8 @@ pub fn rows(protocol: Protocol) -> impl Iterator<Item = Row> {
 }
 
 impl Row {
-    /// The patterns, proofs and bad links of r1, each with the time at which all first knew of it.
+    /// Returns the patterns, evidence and failed links recorded for r1, each with the time by which all
+    /// replicas had applied it.
     #[must_use]
     pub fn seen(&self) -> Vec<(String, u64)> {
         let mut seen: Vec<(String, u64)> = Vec::new();
@@ -95,7 +98,7 @@ impl Row {
         seen
     }
 
-    /// The replicas other than an adversary that were noted.
+    /// Returns the honest replicas for which a pattern was recorded.
     #[must_use]
     pub fn honest_noted(&self) -> BTreeSet<ReplicaIndex> {
         let noted =
@@ -103,14 +106,15 @@ impl Row {
         noted.filter_map(|(_, fact)| fact.replica()).filter(|it| self.is_honest || *it != SUBJECT).collect()
     }
 
-    /// Milliseconds from the first evidence at one replica until all had logged it.
+    /// Returns the milliseconds from the first detection of evidence until all replicas had logged it.
     #[must_use]
     pub fn evidence_took_ms(&self) -> Option<u64> {
         let logged = self.outcome.chronicle.entries.values().find(|entry| !entry.proven.is_empty())?;
         logged.known_ms.checked_sub(self.outcome.chronicle.witnessed_ms?)
     }
 
-    /// The most milliseconds from a window's end until all knew of an adversary's pattern in it.
+    /// Returns the longest delay, in milliseconds, from the end of a window until all replicas had recorded
+    /// an adversary's pattern in it.
     #[must_use]
     pub fn patterns_took_ms(&self) -> Option<u64> {
         let began = self
@@ -148,7 +152,7 @@ impl fmt::Display for Row {
     }
 }
 
-/// The table, and below it how soon all replicas knew.
+/// Renders the table, followed by a summary of detection latencies.
 #[must_use]
 pub fn table(rows: &[Row]) -> String {
     let lines: Vec<String> = rows.iter().map(Row::to_string).collect();

@@ -1,7 +1,7 @@
-//! An honest replica's control cycle under a driver: when windows are reported, and what the cycle's outputs need.
+//! Drives an honest replica's control cycle: schedules window reports and collects the cycle's outputs.
 //!
-//! The driver does what the service's does: it reports the windows that are due, and seals what it signs before that
-//! leaves. Invariant: an output is carried out by the node, in order.
+//! Like the production driver, it reports the windows that are due, and persists a signing record before a
+//! signature is sent. Invariant: the node executes the outputs in order.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use quorate_consensus::{Block, Caution, Config};
 use quorate_cycle::{Cycle, CycleConfig, Folded, Output, Reporting, Seal};
 use quorate_types::{ConductCounts, Digest, ReplicaIndex, TargetId, UnixMillis};
 
-/// The control cycle of one life of a replica.
+/// The control cycle of a replica, from one start until the next crash.
 #[derive(Debug)]
 pub(crate) struct Control {
     cycle: Cycle,
@@ -22,14 +22,15 @@ pub(crate) struct Control {
     skew_ms: i64,
     reporting: Reporting,
     next_beat_ms: u64,
-    /// As the core was told last.
+    /// The caution settings last passed to the consensus core.
     caution: Caution,
-    /// The cycle's root, which only commands change.
+    /// The cached state root of the cycle. Only commands change it.
     root: Digest,
 }
 
 impl Control {
-    /// A control cycle that is read back from the journal: all seals, then the committed blocks.
+    /// Creates a control cycle. The caller then restores it from the journal: first all signing records, then
+    /// the committed blocks.
     pub(crate) fn new(config: &Config, telemetry: Arc<Telemetry>, skew_ms: i64) -> Self {
         let genesis = genesis(telemetry.window());
         let reporting = Reporting::resume_after(None, genesis.parameters, UnixMillis::ZERO);
@@ -59,7 +60,7 @@ impl Control {
         self.cycle.restore(seal);
     }
 
-    /// Folds a committed block.
+    /// Applies a committed block to the replicated state.
     pub(crate) fn commit(&mut self, block: &Arc<Block>) {
         self.cycle.commit(block);
         if !block.payload().is_empty() {
@@ -67,7 +68,7 @@ impl Control {
         }
     }
 
-    /// Applies a block of the journal again; what had left before the crash does not leave again.
+    /// Replays a block from the journal. Messages that were sent before the crash are not sent again.
     pub(crate) fn replay(&mut self, block: &Arc<Block>) -> (Vec<Seal>, Option<Folded>) {
         self.commit(block);
         let (mut seals, mut folded) = (Vec::new(), None);
@@ -87,7 +88,7 @@ impl Control {
         (seals, folded)
     }
 
-    /// The journal is read: the newest report is submitted again.
+    /// Starts the cycle after journal replay, and resubmits the latest report.
     pub(crate) fn begin(&mut self, now_ms: u64) {
         let parameters = self.cycle.state().genesis().parameters;
         self.reporting = Reporting::resume_after(self.cycle.newest_report(), parameters, self.clock(now_ms));
@@ -95,14 +96,14 @@ impl Control {
         self.cycle.resubmit();
     }
 
-    /// Goes on from the state of a certified checkpoint.
+    /// Replaces the replicated state with the snapshot of a certified checkpoint.
     pub(crate) fn install(&mut self, snapshot: &[u8]) -> Result<(), String> {
         self.cycle.install(snapshot).map_err(|error| error.to_string())?;
         self.root = self.cycle.root();
         Ok(())
     }
 
-    /// The replicated state as bytes, and this replica's seals.
+    /// Returns the serialized replicated state and this replica's signing records.
     pub(crate) fn snapshot(&self) -> (Vec<u8>, Vec<Seal>) {
         (self.cycle.snapshot(), self.cycle.seals())
     }
@@ -115,23 +116,23 @@ impl Control {
         self.root
     }
 
-    /// The newest logged plan's sequence number of a target.
+    /// Returns the sequence number of a target's latest logged plan, or 0 if it has none.
     pub(crate) fn newest_plan(&self, target: &TargetId) -> u64 {
         self.cycle.state().newest_seq(target).map_or(0, quorate_types::CycleNumber::number)
     }
 
-    /// The most endorsements that are kept of one peer.
+    /// Returns the largest number of endorsements stored for any one peer.
     pub(crate) fn kept_endorsements(&self) -> usize {
         self.cycle.kept_of_one_peer()
     }
 
-    /// The caution that conduct asks for, if the core has not been told it.
+    /// Returns the caution settings derived from conduct, if they changed since the last call.
     pub(crate) fn new_caution(&mut self) -> Option<Caution> {
         let caution = self.cycle.caution();
         (std::mem::replace(&mut self.caution, caution.clone()) != caution).then_some(caution)
     }
 
-    /// Its wall clock was set.
+    /// Sets the skew of the replica's wall clock.
     pub(crate) const fn set_clock(&mut self, skew_ms: i64) {
         self.skew_ms = skew_ms;
     }
@@ -140,13 +141,14 @@ impl Control {
         wall_clock(now_ms, self.skew_ms)
     }
 
-    /// When the driver wants to look at its clock; never again once all windows are reported and settled. That is one moment for all:
-    /// a replica whose clock was set back would go on reporting windows that closed long ago, alone, and keep the others awake.
+    /// Returns the time of the next tick, or `None` once all windows are reported and settled. The cutoff is
+    /// the same for all replicas. Otherwise a replica whose clock was set back would keep reporting
+    /// long-closed windows and prevent the cluster from becoming idle.
     pub(crate) fn next_beat_ms(&self) -> Option<u64> {
         (self.next_beat_ms < self.telemetry.end_ms()).then_some(self.next_beat_ms)
     }
 
-    /// Looks at the clock, if it is time.
+    /// Reports the windows that are due and ticks the cycle, if the next tick is due.
     pub(crate) fn beat(&mut self, now_ms: u64, observed: &ConductCounts) {
         if now_ms < self.next_beat_ms {
             return;
@@ -154,7 +156,7 @@ impl Control {
         self.next_beat_ms = now_ms + Reporting::beat(&self.cycle.state().genesis().parameters).as_millis();
         let now = self.clock(now_ms);
         while let Some(window) = self.reporting.due(now) {
-            // After the last one the engines are silent for good.
+            // The engines send no telemetry after the last window.
             if window <= self.telemetry.last_window() {
                 let (summary, unseen) = self.telemetry.seen(window, self.me);
                 self.cycle.testify(window, observed);

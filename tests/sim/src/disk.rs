@@ -1,7 +1,9 @@
-//! A disk in memory that crashes in every way that the rules of [`Disk`] allow, as its stream decides.
+//! An in-memory disk that simulates every crash outcome that the [`Disk`] contract allows, chosen by a seeded
+//! random stream.
 //!
-//! Asked to, it fails operations, fills up, rots and goes back to an older copy of itself. Invariant: until it rots
-//! or goes back, a crash keeps each file's synced bytes, if the file's name was synced.
+//! On request it also fails operations, fills up, corrupts data or rolls back to an older copy. Invariant:
+//! unless it is corrupted or rolled back, a crash preserves the synced bytes of every file whose directory
+//! entry was synced.
 
 use std::{
     cell::RefCell,
@@ -12,7 +14,7 @@ use std::{
 use crate::rng::Stream;
 use quorate_disk::{Disk, DiskError};
 
-/// A handle to one disk; clones see the same one.
+/// A handle to a simulated disk. Clones share the same disk.
 #[derive(Clone, Debug)]
 pub struct SimDisk(Rc<RefCell<State>>);
 
@@ -20,17 +22,17 @@ pub struct SimDisk(Rc<RefCell<State>>);
 struct State {
     files: BTreeMap<String, File>,
     durable_names: BTreeSet<String>,
-    /// Files whose removal is not durable.
+    /// Removed files whose removal has not been synced.
     removed: BTreeMap<String, File>,
     /// Whether the next sync fails.
     next_sync_fails: bool,
-    /// Whether nothing more fits.
+    /// Whether the disk is full.
     full: bool,
-    /// Whether an operation failed since the last crash, as it was asked to.
+    /// Whether an injected failure has occurred since the last crash.
     has_failed: bool,
-    /// The durable files of an earlier time.
+    /// A backup of the durable files, for a later rollback.
     copy: Option<BTreeMap<String, File>>,
-    /// How often it did what it was asked to, and what crashes left, by name.
+    /// The number of injected failures and crash outcomes, by name.
     met: BTreeMap<&'static str, u64>,
     stream: Stream,
 }
@@ -38,25 +40,26 @@ struct State {
 #[derive(Clone, Debug, Default)]
 struct File {
     bytes: Vec<u8>,
-    /// How many of the bytes were there at the last sync.
+    /// The number of bytes that are synced.
     synced: usize,
-    /// Synced bytes that an unsynced truncation cut off.
+    /// Synced bytes removed by a truncation that has not been synced.
     cut: Vec<u8>,
-    /// A sync failed: the system dropped what it could not write, and later syncs succeed without it.
+    /// Whether a sync failed. The OS then drops the unwritten data, and later syncs succeed without writing
+    /// it.
     dropped: bool,
 }
 
-/// How a replica ends.
+/// The way in which a replica crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Crash {
-    /// The process is killed: the system still has what was appended.
+    /// The process is killed. The OS keeps all appended data.
     Process,
-    /// The power goes: what was not synced is lost, or torn.
+    /// Power is lost. Unsynced data may be lost or torn.
     Power,
 }
 
 impl SimDisk {
-    /// An empty disk.
+    /// Creates an empty disk.
     #[must_use]
     pub fn new(stream: Stream) -> Self {
         Self(Rc::new(RefCell::new(State {
@@ -72,35 +75,35 @@ impl SimDisk {
         })))
     }
 
-    /// The next sync fails; those after it succeed and carry nothing.
+    /// Makes the next sync fail. Later syncs of that file succeed but persist nothing.
     pub fn fail_next_sync(&self) {
         self.0.borrow_mut().next_sync_fails = true;
     }
 
-    /// From now on nothing more fits, or it does again.
+    /// Sets whether the disk is full.
     pub fn set_full(&self, full: bool) {
         self.0.borrow_mut().full = full;
     }
 
-    /// Everything works again from now on.
+    /// Clears all injected faults.
     pub fn heal(&self) {
         let mut state = self.0.borrow_mut();
         (state.full, state.next_sync_fails) = (false, false);
     }
 
-    /// Whether an operation failed since the last crash because it was asked to.
+    /// Returns whether an injected failure has occurred since the last crash.
     #[must_use]
     pub fn has_failed(&self) -> bool {
         self.0.borrow().has_failed
     }
 
-    /// How often it failed, was full, or lost or tore what was not synced.
+    /// Returns how often a sync failed, the disk was full, or an unsynced write was lost or torn.
     #[must_use]
     pub fn met(&self) -> BTreeMap<&'static str, u64> {
         self.0.borrow().met.clone()
     }
 
-    /// Keeps a copy of what is durable now.
+    /// Takes a backup of the data that is durable now.
     pub fn copy(&self) {
         let mut state = self.0.borrow_mut();
         let durable = state.files.iter().filter(|(name, _)| state.durable_names.contains(*name));
@@ -113,7 +116,7 @@ impl SimDisk {
         state.copy = Some(copy);
     }
 
-    /// Goes back to the copy, if there is one. The replica must be down.
+    /// Rolls the disk back to the backup, if there is one. The replica must be down.
     pub fn go_back(&self) {
         let mut state = self.0.borrow_mut();
         if let Some(copy) = state.copy.clone() {
@@ -123,7 +126,7 @@ impl SimDisk {
         }
     }
 
-    /// Flips one bit somewhere. The replica must be down.
+    /// Flips one random bit on the disk. The replica must be down.
     pub fn rot(&self) {
         let State { files, stream, .. } = &mut *self.0.borrow_mut();
         let bytes: usize = files.values().map(|file| file.bytes.len()).sum();
@@ -140,7 +143,7 @@ impl SimDisk {
         }
     }
 
-    /// What remains after a crash. Says whether anything unsynced was lost or torn.
+    /// Simulates a crash. Returns whether any unsynced data was lost or torn.
     pub fn crash(&self, crash: Crash) -> bool {
         let mut state = self.0.borrow_mut();
         state.has_failed = false;
@@ -150,7 +153,8 @@ impl SimDisk {
         }
     }
 
-    /// Whether the bytes stand somewhere in what a crash now would keep. New ones stand at the end.
+    /// Returns whether `bytes` occur in the data that would survive a crash now. Searches from the end, where
+    /// new data is.
     #[must_use]
     pub fn holds_durably(&self, bytes: &[u8]) -> bool {
         let state = self.0.borrow();
@@ -164,7 +168,7 @@ impl SimDisk {
     }
 }
 
-/// Whether `part` stands in `whole`; looks at the end first.
+/// Returns whether `part` occurs in `whole`, searching from the end.
 fn contains(whole: &[u8], part: &[u8]) -> bool {
     let Some(first) = part.first() else { return true };
     let Some(last_start) = whole.len().checked_sub(part.len()) else { return false };
@@ -172,7 +176,7 @@ fn contains(whole: &[u8], part: &[u8]) -> bool {
 }
 
 impl State {
-    /// A process that starts anew reads what the disk has, not what a failed sync left in memory.
+    /// Discards data left in memory by a failed sync, because a restarted process reads what is on the disk.
     fn forget_dropped(&mut self) -> bool {
         let Self { files, met, stream, .. } = self;
         let mut lost = false;
@@ -183,7 +187,7 @@ impl State {
         lost
     }
 
-    /// Of what is appended to a full disk a part may fit.
+    /// Fails an append to a full disk, after writing a random prefix of the data.
     fn fill(&mut self, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
         let fits = self.stream.index(bytes.len() + 1);
         if let Some(file) = self.files.get_mut(name) {
@@ -226,7 +230,7 @@ impl State {
 }
 
 impl File {
-    /// Of the unsynced bytes some, all or none are kept, as they were or not.
+    /// Keeps some, all or none of the unsynced bytes, and may corrupt those it keeps.
     fn tear(&mut self, met: &mut BTreeMap<&'static str, u64>, stream: &mut Stream) {
         let cut = std::mem::take(&mut self.cut);
         if !cut.is_empty() && stream.chance(500) {

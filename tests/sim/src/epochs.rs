@@ -1,10 +1,16 @@
-//! Epochs one after the other: the committee grows, shrinks and loses members while replicas crash, sleep and come new, and one of them
-//! is Byzantine. At last so many are lost that the others are no quorum.
+//! Simulates a sequence of epochs. The committee grows, shrinks and loses members while replicas crash, stay
+//! offline and join, and one may be Byzantine. Finally so many replicas are lost that the rest cannot form a
+//! quorum.
 //!
-//! Whoever speaks to somebody who is in a later epoch is told how the earlier one ended, and verifies it as the product does.
-//! Invariants: all replicas apply the same blocks, each height once, whatever epoch they are in; nothing above an epoch's last height is
-//! applied in it; one root follows another, whatever the Byzantine member says; who has closed an epoch signs nothing in it; and
-//! every epoch ends and the next one begins, once most of both committees are there.
+//! A replica that contacts a peer in a later epoch receives the proof of how its epoch ended, and verifies it
+//! with the production code.
+//!
+//! Invariants:
+//! - All replicas apply the same blocks, each height once, in any epoch.
+//! - No block above an epoch's last height is applied in that epoch.
+//! - The roots form a single chain, whatever the Byzantine member sends.
+//! - A replica that has closed an epoch signs nothing more in it.
+//! - Every epoch ends and the next one starts, once most members of both committees are up.
 
 mod events;
 mod handover;
@@ -36,45 +42,47 @@ use quorate_cycle::{Ending, EndingError, EpochChain, EpochProgress};
 use quorate_documents::root::{Roots, VerifiedRoot};
 use quorate_types::{Digest, View};
 
-/// The committees, by their members' numbers: from 4 to 5, 7 and 4 again, with two who leave and one whose machine is new.
+/// The member IDs of each epoch's committee. The size goes from 4 to 5, 7 and back to 4. In the last change,
+/// members leave and one joins on a new machine.
 const COMMITTEES: [&[u8]; 4] = [&[0, 1, 2, 3], &[0, 1, 2, 3, 4], &[0, 1, 2, 3, 4, 5, 6], &[0, 4, 5, 7]];
 
-/// Who is switched off for long and comes back in the last epoch: from the first on, or, where another is Byzantine, while the committee is
-/// largest.
+/// The member that goes offline for a long time and returns in the last epoch. It goes offline in the first
+/// epoch or, if another member is Byzantine, while the committee is largest.
 const SLEEPER: u8 = 0;
 
-/// Who stays after the third epoch, beside the sleeper. One may be Byzantine; then in some runs the words of the other take long, both ways,
-/// so that all who are quick would leave with the state.
+/// The members that remain after the third epoch, besides the offline member. One may be Byzantine. In some
+/// runs the other has slow links in both directions, so all the fast replicas that hold the state are about
+/// to leave.
 const HEIRS: [u8; 2] = [4, 5];
 
-/// Who may be Byzantine: one leaves with the last change and goes on signing, the others stay.
+/// The members that may be Byzantine. One leaves in the last change but keeps signing, and the others stay.
 const SUSPECTS: [u8; 3] = [3, 4, 5];
 
 /// How long an epoch lasts before its end is ordered, in milliseconds.
 const EPOCH_MS: u64 = 6_000;
 
-/// By when everything has happened.
+/// The deadline by which a run must finish, in milliseconds.
 const END_MS: u64 = 300_000;
 
-/// How often the clients look, and newcomers ask.
+/// The interval at which clients check their commands and joining replicas poll, in milliseconds.
 const BEAT_MS: u64 = 250;
 
-/// What a run came to.
+/// The counters of a multi-epoch run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Told {
-    /// Heights that were applied.
+    /// The number of heights applied.
     pub heights: u64,
-    /// Crashes.
+    /// The number of replica crashes.
     pub crashes: u64,
-    /// How often a replica began with another's state.
+    /// The number of times a replica started from a peer's snapshot.
     pub transfers: u64,
-    /// How often one was told how its epoch ended.
+    /// The number of times a replica learned from a peer that its epoch had ended.
     pub overtaken: u64,
-    /// How often one was lied to about that.
+    /// The number of forged epoch endings that replicas received.
     pub lies: u64,
-    /// How often one refused a recovery root that would have rolled it back.
+    /// The number of times a replica rejected a recovery root that would have rolled it back.
     pub refused_recoveries: u64,
-    /// How often one that had left finished its handover and stopped.
+    /// The number of departing replicas that finished their handover and stopped.
     pub handovers: u64,
 }
 
@@ -103,16 +111,16 @@ impl fmt::Display for Told {
     }
 }
 
-/// One member as it knows the cluster.
+/// An honest member and its view of the cluster.
 #[derive(Debug)]
 struct Member {
     chain: EpochChain,
-    /// None where the newest epoch that it knows of is one without it.
+    /// The member's node, or `None` if it is not in the committee of the latest epoch it has learned of.
     node: Option<Node>,
     is_up: bool,
-    /// Up to which view it had signed when it closed its epoch.
+    /// The highest view in which it had signed when it closed its epoch.
     closed: Option<View>,
-    /// Whether it has left, finished its handover and stopped.
+    /// Whether it has left the committee, finished its handover and stopped.
     is_gone: bool,
 }
 
@@ -139,13 +147,13 @@ struct Epochs {
     members: BTreeMap<u8, Member>,
     traitor: Option<Traitor>,
     slow: Option<u8>,
-    /// The roots that took effect, and how the epochs before ended.
+    /// The roots that actually took effect. `endings` holds how each earlier epoch ended.
     truth: Roots,
     endings: BTreeMap<u64, Ending>,
     loss: Loss,
-    /// What was applied at each height: the block and the application after it.
+    /// For each height, the digest of the applied block and of the application state after it.
     applied: BTreeMap<u64, (Digest, Digest)>,
-    /// The clients' commands that nobody has applied.
+    /// The client commands that no replica has applied yet.
     waiting: BTreeSet<u64>,
     next_command: u64,
     chance: Stream,
@@ -153,21 +161,21 @@ struct Epochs {
     told: Told,
 }
 
-/// Runs all epochs of a seed.
+/// Runs the multi-epoch simulation for a seed.
 ///
 /// # Errors
-/// What broke, and when.
+/// Returns a description of the violated invariant and the time of the violation.
 pub fn run(seed: u64) -> Result<Told, String> {
     run_traced(seed, None)
 }
 
-/// As [`run`], and passes a line for each event to `trace`.
+/// Runs the simulation like [`run`], and passes one line per event to `trace`.
 ///
 /// # Errors
-/// As [`run`].
+/// Returns the same errors as [`run`].
 pub fn run_traced(seed: u64, trace: Option<&mut dyn FnMut(&str)>) -> Result<Told, String> {
     let mut chance = Stream::new(seed, Cause::Casting, 0);
-    // A twin needs to know who talks with which of its sides.
+    // Twins are excluded because they need a schedule of partitions.
     let kinds: Vec<_> = AdversaryKind::ALL.into_iter().filter(|kind| *kind != AdversaryKind::Twin).collect();
     let traitor = chance.chance(700).then(|| {
         let (who, kind) = (SUSPECTS[chance.index(SUSPECTS.len())], kinds[chance.index(kinds.len())]);
@@ -248,7 +256,7 @@ impl Epochs {
         self.truth.newest().committee().epoch().number()
     }
 
-    /// Whether the last committee has all that clients asked for.
+    /// Returns whether the last committee has applied all client commands and agrees on the state.
     fn is_at_rest(&self) -> bool {
         let newest = self.newest();
         if !self.waiting.is_empty() || newest < COMMITTEES.len() as u64 {
@@ -266,7 +274,7 @@ impl Epochs {
         self.events.insert((self.now_ms + after_ms, self.made), event);
     }
 
-    /// The epoch in which one falls asleep.
+    /// Returns the epoch in which the offline member goes down.
     const fn sleeps_in(&self) -> u64 {
         if self.traitor.is_some() { COMMITTEES.len() as u64 - 1 } else { 1 }
     }
@@ -285,11 +293,12 @@ impl Epochs {
         })
     }
 
-    /// A member begins in the newest epoch that it knows of, with the state of its beginning if it has that.
+    /// Starts a member in the latest epoch it has learned of, from that epoch's initial state if it has it.
     fn enter(&mut self, who: u8, state: Option<Snapshot>) -> Result<(), String> {
         let Some(member) = self.members.get_mut(&who) else { return Ok(()) };
         let (root, epoch, now_ms) = (Arc::clone(member.root()), member.epoch(), self.now_ms);
-        // Who is told sooner than it sees the end itself may have the state all the same.
+        // A replica may have the final state even if a peer's notification arrived before it detected the end
+        // of the epoch.
         let state = state.or_else(|| member.node.as_ref().and_then(Node::ended_state));
         (member.node, member.is_up, member.closed) = (None, false, None);
         if let Some(traitor) = &mut self.traitor
@@ -314,7 +323,7 @@ impl Epochs {
         self.members.get_mut(&who)?.node.as_mut()
     }
 
-    /// Somebody hears how the newest epoch that it knows of ended. Whether that is so.
+    /// Passes a member the ending of its current epoch. Returns whether the member accepted it.
     fn learn(&mut self, who: u8, ending: &Ending, from_traitor: bool) -> Result<bool, String> {
         let Some(member) = self.members.get_mut(&who) else { return Ok(false) };
         let (ended, bytes) =

@@ -1,7 +1,7 @@
-//! What must hold after every event, restated without the production code's rules: own bookkeeping of what
-//! left each honest replica, own quorum arithmetic, own signed bytes.
+//! The invariants that are checked after every event. They share no logic with the production code: this
+//! module tracks what each honest replica sent, and computes quorums and signed bytes itself.
 //!
-//! It changes nothing in the run. Invariant: the first broken invariant is kept, with its time and place.
+//! The checks never affect the run. Invariant: the first violation is kept, with its time and location.
 
 mod pbft;
 mod said;
@@ -32,12 +32,12 @@ use quorate_knowledge::{
 use quorate_types::{Committee, Digest, Evidence, Height, KeyId, Protocol, ReplicaIndex, TargetId, View};
 use said::Said;
 
-/// A broken invariant.
+/// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// The virtual time in milliseconds.
     pub at_ms: u64,
-    /// What was seen, where.
+    /// A description of the violation and the replica involved.
     pub what: String,
 }
 
@@ -47,55 +47,58 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What one honest replica was told since its last start.
+/// The timeouts that one honest replica has received since it last started.
 #[derive(Debug, Default)]
 struct Heard {
-    /// In which it started.
+    /// The view in which the replica started.
     first_view: Option<View>,
-    /// By peer, the newest view that it gave up.
+    /// The latest view for which each peer sent a timeout.
     given_up: BTreeMap<ReplicaIndex, View>,
 }
 
-/// A height that some honest replica has committed.
+/// A height that at least one honest replica has committed.
 #[derive(Debug)]
 struct DecidedHeight {
     block: BlockId,
-    /// The application's state after it.
+    /// The application digest after this height.
     state: Digest,
-    /// The control cycle's root after it, where there is a cycle.
+    /// The control cycle's state root after this height, if the scenario has a control cycle.
     root: Option<Digest>,
     commands: Vec<Digest>,
 }
 
-/// The invariants with what they remember.
+/// The invariant checker and the history that it needs.
 #[derive(Debug)]
 pub struct Invariants {
     committee: Arc<Committee>,
     replicas: usize,
-    /// The fewest votes that decide.
+    /// The minimum number of votes in a quorum.
     quorum: usize,
-    /// How many of any quorum keep to the rules and have a disk that keeps what it synced, at the least.
+    /// The minimum number of correct replicas in any quorum. A correct replica is honest and its disk keeps
+    /// all synced data.
     sound_in_a_quorum: usize,
     now_ms: u64,
     said: BTreeMap<ReplicaIndex, Said>,
     heard: BTreeMap<ReplicaIndex, Heard>,
-    /// The newest height that reached the application since the last start, and the application, restated.
+    /// For each replica, the latest height applied since its last start, and an independent copy of its
+    /// application state.
     applied: BTreeMap<ReplicaIndex, (u64, Application)>,
     decided: BTreeMap<u64, DecidedHeight>,
     blocks: BTreeMap<BlockId, Arc<Block>>,
-    /// Those that quorums' votes commit.
+    /// The blocks that the quorum votes sent so far allow to be committed.
     completed: BTreeSet<BlockId>,
-    /// In PBFT by height, with the view in which that was seen first.
+    /// For PBFT, the committable block at each height, with the view in which it first became committable.
     completed_at: BTreeMap<Height, (View, BlockId)>,
     submitted: BTreeSet<Digest>,
     committed: BTreeMap<ReplicaIndex, BTreeSet<Digest>>,
-    /// Derived plans by target and sequence number, and those with a certificate.
+    /// The digests of derived plans, by target and sequence number. `certificates` holds those of certified
+    /// plans.
     derived: BTreeMap<(String, u64), Digest>,
     certificates: BTreeMap<(String, u64), Digest>,
-    /// Certified checkpoints.
+    /// The certified checkpoints, by height.
     checkpoints: BTreeMap<Height, Checkpoint>,
     orders: Orders,
-    /// How many heights have commands.
+    /// The number of committed heights that contain commands.
     busy: u64,
     witnessed: BTreeSet<(ReplicaIndex, EvidenceKind)>,
     proven: BTreeSet<(ReplicaIndex, EvidenceKind)>,
@@ -103,8 +106,8 @@ pub struct Invariants {
 }
 
 impl Invariants {
-    /// Before anything has happened, where so many replicas are adversaries or have a disk that will be damaged, and these
-    /// policies are in force.
+    /// Creates a checker for a new run. `unsound` is the number of replicas that are Byzantine or whose disk
+    /// will be damaged. `policies` are the policies initially in force.
     #[must_use]
     pub fn new(committee: Arc<Committee>, unsound: usize, policies: Vec<Policy>) -> Self {
         let replicas = committee.iter().count();
@@ -136,31 +139,31 @@ impl Invariants {
         }
     }
 
-    /// The time of what follows.
+    /// Sets the virtual time that later violations are stamped with.
     pub const fn at(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
     }
 
-    /// The first broken invariant.
+    /// Returns the first violation, if any.
     #[must_use]
     pub const fn broken(&self) -> Option<&Violation> {
         self.broken.as_ref()
     }
 
-    /// What consensus at some honest replica saw of replicas that broke a rule.
+    /// Returns the offences that the consensus core of any honest replica detected.
     #[must_use]
     pub const fn offences_witnessed(&self) -> &BTreeSet<(ReplicaIndex, EvidenceKind)> {
         &self.witnessed
     }
 
-    /// What is logged of replicas that broke a rule.
+    /// Returns the offences whose evidence was logged.
     #[must_use]
     pub const fn offences_proven(&self) -> &BTreeSet<(ReplicaIndex, EvidenceKind)> {
         &self.proven
     }
 
-    /// A replica's consensus put evidence out. It is against nobody who keeps to the rules and whose disk keeps what it
-    /// synced, and it verifies.
+    /// Checks evidence emitted by a replica's consensus core. It must verify, and must not accuse an honest
+    /// replica with an intact disk.
     pub fn witnessed(&mut self, replica: ReplicaIndex, evidence: &Evidence, offender_is_sound: bool) {
         self.claim(!offender_is_sound, || format!("{replica} incriminates a sound replica: {evidence:?}"));
         match VerifiedEvidence::verify(evidence.clone(), &self.committee) {
@@ -171,7 +174,7 @@ impl Invariants {
         }
     }
 
-    /// A replica logged evidence.
+    /// Records evidence that a replica logged, and checks that the offender is not a correct replica.
     pub fn proven(
         &mut self,
         replica: ReplicaIndex,
@@ -183,35 +186,36 @@ impl Invariants {
         self.proven.insert((offender, kind));
     }
 
-    /// How many heights have been committed by somebody.
+    /// Returns the number of heights that at least one replica has committed.
     #[must_use]
     pub fn heights(&self) -> u64 {
         self.decided.len() as u64
     }
 
-    /// How many of them have commands.
+    /// Returns the number of committed heights that contain commands.
     #[must_use]
     pub const fn busy_heights(&self) -> u64 {
         self.busy
     }
 
-    /// The committee.
+    /// Returns the committee being checked.
     #[must_use]
     pub fn committee(&self) -> &Committee {
         &self.committee
     }
 
-    /// An operator signed a request.
+    /// Records a request that an operator signed.
     pub fn asked(&mut self, by: u8, request: &OperatorRequest) {
         self.orders.asked(by, request);
     }
 
-    /// An agent signed a receipt.
+    /// Records a receipt that an agent signed.
     pub fn answered(&mut self, envelope: &[u8]) {
         self.orders.answered(envelope);
     }
 
-    /// A replica folded a block. Gives the plans that became logged, when it is the first to fold that height.
+    /// Checks a block that a replica applied to the fold. Returns the newly logged plans if it is the first
+    /// replica to apply that height.
     pub fn folded(&mut self, folded: &Folded) -> Vec<Logged> {
         match self.orders.read(folded) {
             Ok(logged) => logged,
@@ -222,61 +226,62 @@ impl Invariants {
         }
     }
 
-    /// Up to which height what operators and agents did was read.
+    /// Returns the height up to which operator requests and agent receipts have been checked.
     #[must_use]
     pub const fn read_to(&self) -> u64 {
         self.orders.height()
     }
 
-    /// The digest of the policies in force.
+    /// Returns the digest of the policies in force.
     #[must_use]
     pub fn policies(&self) -> Digest {
         self.orders.policies()
     }
 
-    /// The counter of each operator's newest stop that holds.
+    /// Returns the counter of each operator's latest active stop.
     #[must_use]
     pub fn stops(&self) -> BTreeMap<KeyId, u64> {
         self.orders.stops()
     }
 
-    /// SHA-256 of each target's newest logged plan.
+    /// Returns the SHA-256 digest of each target's latest logged plan.
     #[must_use]
     pub fn newest_plans(&self) -> BTreeMap<TargetId, Digest> {
         self.orders.newest_plans()
     }
 
-    /// The newest logged plan of a target, and whether it is decided after the last stop, where none holds.
+    /// Returns the sequence number of a target's latest logged plan, and whether the target is stopped or
+    /// that plan was decided after the last resume.
     #[must_use]
     pub fn newest_plan(&self, target: &TargetId) -> (u64, bool) {
         self.orders.newest_plan(target)
     }
 
-    /// What operators and agents achieved.
+    /// Returns counts of the operator and agent actions that took effect.
     #[must_use]
     pub const fn orders(&self) -> Counts {
         self.orders.counts()
     }
 
-    /// Whether this replica has applied the command since it was first started.
+    /// Returns whether the replica has applied the command at any time in the run.
     #[must_use]
     pub fn has_committed(&self, replica: ReplicaIndex, command: Digest) -> bool {
         self.committed.get(&replica).is_some_and(|commands| commands.contains(&command))
     }
 
-    /// Breaks, unless the claim holds.
+    /// Records a violation described by `what` unless `holds` is true. Only the first violation is kept.
     pub fn claim(&mut self, holds: bool, what: impl FnOnce() -> String) {
         if !holds && self.broken.is_none() {
             self.broken = Some(Violation { at_ms: self.now_ms, what: what() });
         }
     }
 
-    /// A client submitted a command.
+    /// Records a command that a client submitted.
     pub fn submitted(&mut self, command: &Command) {
         self.submitted.insert(command.digest());
     }
 
-    /// An adversary sent something: its commands count as submitted, its blocks are known.
+    /// Records an adversary's message. Its commands count as submitted, and its blocks are stored.
     pub fn adversary_sent(&mut self, words: &Words) {
         let Words::Consensus(message) = words else { return };
         match message {
@@ -304,17 +309,18 @@ impl Invariants {
         }
     }
 
-    /// A replica took a peer's timeout in.
+    /// Records that a replica accepted a peer's timeout.
     pub fn timeout_taken(&mut self, replica: ReplicaIndex, timeout: &Timeout) {
         let given_up = &mut self.heard.entry(replica).or_default().given_up;
         let newest = given_up.entry(timeout.sender).or_insert(timeout.view);
         *newest = timeout.view.max(*newest);
     }
 
-    /// A replica that knows of a third that they gave its view up does so as well, before its own timer ends.
+    /// Checks that a replica times out its view, without waiting for its timer, once a third of the committee
+    /// has done so.
     pub fn invariant_gives_up_with_others(&mut self, replica: ReplicaIndex, view: View) {
         let heard = self.heard.entry(replica).or_default();
-        // Of the view in which it crashed its timeout may be written and not yet sent.
+        // In the view in which it crashed, its timeout may be in the journal but not yet sent.
         let started_here = *heard.first_view.get_or_insert(view) == view;
         let others = heard.given_up.values().filter(|given_up| **given_up == view).count();
         let gave_up = self.said.get(&replica).is_some_and(|said| said.timeouts.contains_key(&view));
@@ -323,7 +329,8 @@ impl Invariants {
         });
     }
 
-    /// A replica holds a certified checkpoint: of one height all are equal, and a quorum signed each.
+    /// Checks a replica's certified checkpoint. All checkpoints of one height must be equal and signed by a
+    /// quorum.
     pub fn certified_state(&mut self, replica: ReplicaIndex, stable: &StableCheckpoint) {
         let checkpoint = *stable.checkpoint();
         let height = checkpoint.height;
@@ -353,7 +360,8 @@ impl Invariants {
         self.checkpoints.insert(height, checkpoint);
     }
 
-    /// A running replica's application goes on from a checkpoint above all that it had applied.
+    /// Checks a state transfer to a running replica. The checkpoint must be above every height that it has
+    /// applied.
     pub fn jumped(&mut self, replica: ReplicaIndex, begun: &Begun) {
         let newest = self.applied.get(&replica).map_or(0, |(newest, _)| *newest);
         let height = begun.checkpoint.height().number();
@@ -361,7 +369,8 @@ impl Invariants {
         self.began(replica, begun);
     }
 
-    /// A replica's application begins at a checkpoint: with the state that the others had there.
+    /// Checks that a replica that starts from a checkpoint has the same state as the other replicas had at
+    /// that height.
     pub fn began(&mut self, replica: ReplicaIndex, begun: &Begun) {
         self.certified_state(replica, &begun.checkpoint);
         let height = begun.checkpoint.height().number();
@@ -374,7 +383,7 @@ impl Invariants {
         self.committed.entry(replica).or_default().extend(below);
     }
 
-    /// A replica's control cycle ran: what it planned, all others plan.
+    /// Checks that the plans a replica derived match those of all other replicas.
     pub fn decided(&mut self, replica: ReplicaIndex, decided: &Decided) {
         for (digest, plan) in &decided.plans {
             let key = (plan.target.to_string(), plan.seq.number());
@@ -383,7 +392,8 @@ impl Invariants {
         }
     }
 
-    /// A replica holds a quorum's endorsements of a plan.
+    /// Checks a replica's plan certificate. It must be the only one for this target and sequence number, and
+    /// match the derived plan.
     pub fn certified(&mut self, replica: ReplicaIndex, target: String, seq: u64, digest: Digest) {
         let key = (target, seq);
         let known = *self.certificates.entry(key.clone()).or_insert(digest);
@@ -392,13 +402,13 @@ impl Invariants {
         self.claim(derived, || format!("{replica} holds a certificate for {key:?}, which nobody derived"));
     }
 
-    /// A replica starts: its application is empty again.
+    /// Records that a replica started, which resets its application state.
     pub fn started(&mut self, replica: ReplicaIndex) {
         self.applied.remove(&replica);
         self.heard.remove(&replica);
     }
 
-    /// A block reached a replica's application, for the first time or again after a restart.
+    /// Checks a block that a replica applied, either for the first time or during replay after a restart.
     pub fn applied(&mut self, replica: ReplicaIndex, committed: &CommittedBlock, root: Option<Digest>) {
         let block = &committed.block;
         let height = block.height().number();
@@ -438,7 +448,7 @@ impl Invariants {
         self.claim(parent == Some(block.parent()), || {
             format!("{replica} committed a block at height {height} that is not a child of the one below")
         });
-        // Who is alone tells nobody of its votes.
+        // A single replica has no peers, so its votes are never sent.
         let is_completed = self.replicas == 1 || self.completed.contains(&block.id());
         self.claim(is_completed, || {
             format!(
@@ -471,9 +481,10 @@ impl Invariants {
         });
     }
 
-    /// What a running replica keeps of its peers' and submitters' words is bounded, whatever they send: a vote of each in
-    /// two views, a timeout of each, three statements of each in ten views, a thousand blocks, three shares of at most sixteen thousand commands of one submitter,
-    /// two hundred and fifty-six endorsements of one peer.
+    /// Checks that a replica's buffers stay bounded, whatever its peers and clients send. The limits for
+    /// HotStuff are two views of votes and one timeout per peer, three statements per peer in ten views,
+    /// 1,024 uncommitted blocks, three quotas of 16,384 commands per submitter, and 1,024 endorsements per
+    /// peer.
     pub fn invariant_bounded_memory(
         &mut self,
         replica: ReplicaIndex,
@@ -490,7 +501,8 @@ impl Invariants {
             statements,
         } = buffered;
         let replicas = self.replicas;
-        // In PBFT two votes for each of eight heights, and three statements of some ten views about each of sixteen.
+        // PBFT keeps two votes for each of eight heights, and three statements in about ten views for each of
+        // sixteen heights.
         let slots = if self.committee.protocol() == Protocol::Pbft { (16, 160) } else { (2, 10) };
         let holds = votes <= slots.0 * replicas
             && timeouts <= replicas

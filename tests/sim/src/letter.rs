@@ -1,6 +1,8 @@
-//! What travels between replicas: consensus' messages and endorsements, with sender and receiver.
+//! The messages that simulated replicas exchange: consensus messages and endorsements, with sender and
+//! recipient.
 //!
-//! It carries nothing anywhere. Invariant: what arrives is what a link would decode from the words' bytes.
+//! Delivery is implemented elsewhere. Invariant: a recipient gets exactly what a real link would decode from
+//! the encoded message.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;
@@ -9,10 +11,10 @@ use crate::adversary::Side;
 use quorate_consensus::{Message, PbftMessage, certify::Endorsement, read_batch};
 use quorate_types::{ReplicaIndex, View};
 
-/// What one replica says to another.
+/// The content of a message from one replica to another.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Words {
-    /// Consensus.
+    /// A consensus protocol message.
     Consensus(Message),
     /// A signature over a document that the sender derived.
     Endorsement(Endorsement),
@@ -30,7 +32,7 @@ impl From<Endorsement> for Words {
     }
 }
 
-/// The view of a vote, or of a word about a view that is given up; `None` of all else.
+/// Returns the view of a vote, timeout or view change, and `None` for any other message.
 #[must_use]
 pub const fn voted_view(message: &Message) -> Option<View> {
     match message {
@@ -54,29 +56,30 @@ pub const fn voted_view(message: &Message) -> Option<View> {
     }
 }
 
-/// Passes words through their encoding, and knows for a while what came out: a broadcast reaches every replica, and the same
-/// bytes always mean the same.
+/// Round-trips messages through their wire encoding. Results are cached, because a broadcast delivers the
+/// same bytes to every replica.
 #[derive(Debug, Default)]
 pub struct Codec {
     lately: BTreeMap<Vec<u8>, Option<Words>>,
 }
 
 impl Codec {
-    /// So many are kept, then none: a broadcast reaches all replicas within far fewer.
+    /// The number of entries at which the cache is cleared. A broadcast reaches all replicas within far fewer
+    /// messages.
     const MOST: usize = 1024;
 
-    /// Larger words are not kept.
+    /// The size above which messages are not cached.
     const LARGE_BYTES: usize = 64 * 1024;
 
-    /// What a link would decode from the words' bytes, if anything.
+    /// Encodes and decodes a message as a real link would. Returns `None` if decoding fails.
     ///
     /// # Panics
-    /// Never: writing to memory does not fail.
+    /// Never, because writing to memory does not fail.
     #[must_use]
     pub fn pass(&mut self, words: &Words) -> Option<Words> {
         let bytes = borsh::to_vec(words).expect("writing to memory does not fail");
         if bytes.len() > Self::LARGE_BYTES {
-            // As on a link, a batch's commands stay in the bytes in which they came.
+            // As on a real link, the commands of a batch share the receive buffer.
             let Words::Consensus(Message::Commands(commands)) = words else {
                 return borsh::from_slice(&bytes).ok();
             };
@@ -95,15 +98,15 @@ impl Codec {
     }
 }
 
-/// Words between two replicas.
+/// A message between two replicas, with its sender and recipient.
 #[derive(Clone, Debug)]
 pub struct Letter {
-    /// Who sends it.
+    /// The sending replica.
     pub from: ReplicaIndex,
-    /// To whom.
+    /// The receiving replica.
     pub to: ReplicaIndex,
-    /// What it says.
+    /// The content of the message.
     pub words: Words,
-    /// What one adversary tells another with it. Honest replicas do not see it.
+    /// The twin side that sent the message. Only other adversaries can read it.
     pub mark: Option<Side>,
 }

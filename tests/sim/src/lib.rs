@@ -1,7 +1,9 @@
-//! The simulator: production consensus, journal and control cycle on virtual time, under seeded networks, disks, crashes and
-//! adversaries, with invariants restated independently and checked after every event.
+//! A deterministic simulator. It runs the production consensus core, journal and control cycle on virtual
+//! time, with seeded network faults, disk faults, crashes and adversaries. Invariants are implemented
+//! independently and checked after every event.
 //!
-//! It reads no clock and no entropy: a seed is a run. Invariant: equal seeds have equal traces.
+//! It uses no real clock and no entropy, so the seed determines the run. Invariant: equal seeds produce equal
+//! traces.
 
 pub mod adversary;
 pub mod application;

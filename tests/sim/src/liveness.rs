@@ -1,7 +1,8 @@
-//! Recovery, case by case: after which faults the first block is committed within how many views and how much time.
+//! Liveness cases: for each kind of fault, checks how many views and how much time pass until the first
+//! commit after the faults end.
 //!
-//! The seeds draw faults at random; these cases are made to hurt. Invariant: a case's bounds follow from the committee's
-//! size alone, see [`Bounds`].
+//! Seeded runs choose faults at random, whereas these cases are deliberately adversarial. Invariant: the
+//! limits depend only on the protocol and committee size. See [`Bounds`].
 
 use std::fmt;
 
@@ -16,30 +17,35 @@ use crate::{
 };
 use quorate_types::{CommitteeSize, Millis, Protocol, ReplicaIndex};
 
-/// A view at the cap of its timer, with a slow clock and its messages.
+/// The duration of a view at the maximum timeout, allowing for a slow clock and message delays.
 const LONGEST_VIEW_MS: u64 = 8_500;
 
-/// What views of live leaders take, all of them together.
+/// The total time allowed for all views with live leaders.
 const LIVE_VIEWS_MS: u64 = 2_000;
 
-/// How soon the first block after the healing must be committed by somebody.
+/// The limits within which some replica must commit a block after the faults end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
-    /// Views, counted from the newest that any replica was in.
+    /// The number of views, counted from the highest view that any replica had reached.
     pub views: u64,
-    /// Milliseconds.
+    /// The virtual time in milliseconds.
     pub ms: u64,
 }
 
 impl Bounds {
-    /// In HotStuff-2 two views in a row with live leaders commit the block of the first, and of 2f + 1 consecutive views two such are among
-    /// them; in chained HotStuff three do, and are among n + 2. One more view because it begins in the middle of one, and one because
-    /// whoever commits has entered the next. Those of dead leaders take their whole time, f in the first case and up to f + 1 in the
-    /// second, and the one that had begun may take as long; the others go at the pace of messages. In PBFT the first live primary commits
-    /// what waits; each dead one before it takes its whole time.
+    /// Computes the limits for a protocol and committee size.
+    ///
+    /// In HotStuff-2, two consecutive views with live leaders commit the first view's block, and any 2f + 1
+    /// consecutive views contain such a pair. Chained HotStuff needs three consecutive views, which any n + 2
+    /// contain. One view is added because counting starts mid-view, and one because a replica that commits
+    /// has already entered the next view.
+    ///
+    /// Views with dead leaders last their full timeout: f of them in HotStuff-2 and up to f + 1 in chained
+    /// HotStuff. The view in progress may take as long. The others advance at network speed. In PBFT the
+    /// first live primary commits the pending commands, and each dead primary before it costs a full timeout.
     ///
     /// # Panics
-    /// When no committee has that many replicas.
+    /// Panics if `replicas` is not a valid committee size.
     #[must_use]
     pub fn of(protocol: Protocol, replicas: usize) -> Self {
         let size = CommitteeSize::new(replicas).expect("the cases have possible sizes");
@@ -52,36 +58,36 @@ impl Bounds {
     }
 }
 
-/// Scenarios of one kind.
+/// A group of scenarios with the same kind of fault.
 #[derive(Debug)]
 pub struct Case {
-    /// What they have in common.
+    /// A description of the fault that the scenarios share.
     pub name: &'static str,
-    /// n.
+    /// The committee size.
     pub replicas: usize,
-    /// One for each variant.
+    /// One scenario per variant of the fault.
     pub scenarios: Vec<Scenario>,
 }
 
-/// The worst of a case's scenarios.
+/// The worst recovery among the scenarios of one liveness case.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
-    /// What the scenarios have in common.
+    /// A description of the fault that the scenarios share.
     pub name: &'static str,
-    /// n.
+    /// The committee size.
     pub replicas: usize,
-    /// How many there were.
+    /// The number of scenarios that ran.
     pub scenarios: usize,
-    /// The most that one took.
+    /// The most views and the longest time that any scenario needed.
     pub worst: Bounds,
-    /// The most that one may take.
+    /// The limits that every scenario must meet.
     pub bounds: Bounds,
-    /// What went wrong, if anything did.
+    /// The first failure, if any.
     pub broken: Option<String>,
 }
 
 impl Case {
-    /// Runs all scenarios by a protocol.
+    /// Runs all scenarios of the case with the given protocol.
     #[must_use]
     pub fn run(self, protocol: Protocol) -> Recovered {
         let Self { name, replicas, scenarios } = self;
@@ -135,7 +141,7 @@ impl fmt::Display for Recovered {
     }
 }
 
-/// All cases.
+/// Returns all liveness cases.
 #[must_use]
 pub fn cases() -> Vec<Case> {
     let mut cases = Vec::new();
@@ -164,7 +170,8 @@ const fn replica(place: usize) -> ReplicaIndex {
     ReplicaIndex::new(place as u16)
 }
 
-/// A quiet day: nothing goes wrong, clocks are right, one command at each replica shortly before the healing.
+/// Returns a baseline scenario: no faults, accurate clocks, and one command per replica just before
+/// `heal_ms`.
 pub(crate) fn quiet(replicas: usize, heal_ms: u64) -> Scenario {
     let submission = |place| Submission { at_ms: heal_ms - 1, at: replica(place), body: Vec::new() };
     let side = |place: usize| Some(if place.is_multiple_of(2) { Side::Left } else { Side::Right });
@@ -192,7 +199,7 @@ pub(crate) fn quiet(replicas: usize, heal_ms: u64) -> Scenario {
     }
 }
 
-/// The sets of `size` among `replicas`, by their places.
+/// Returns all subsets of `size` indices out of `replicas`.
 fn subsets(replicas: usize, size: usize) -> Vec<Vec<usize>> {
     if size == 0 {
         return vec![Vec::new()];
@@ -205,7 +212,7 @@ fn subsets(replicas: usize, size: usize) -> Vec<Vec<usize>> {
     larger.collect()
 }
 
-/// Every placement of f leaders that never speak.
+/// Builds the case of f silent leaders, in every possible position.
 fn dead_leaders(replicas: usize) -> Case {
     let faults = CommitteeSize::new(replicas).map_or(0, CommitteeSize::faults);
     let scenario = |dead: Vec<usize>| {
@@ -222,7 +229,7 @@ fn partition(left: [usize; 2], for_ms: u64) -> Fault {
     Fault::Partition { part: left.map(replica).to_vec(), for_ms }
 }
 
-/// Commands at both sides before and during the partition.
+/// Adds commands on both sides before and during the partition.
 fn busy(mut scenario: Scenario) -> Scenario {
     for at_ms in (10..scenario.heal_ms).step_by(700) {
         let place = usize::try_from(at_ms / 700).map_or(0, |number| number % scenario.replicas);
@@ -231,7 +238,7 @@ fn busy(mut scenario: Scenario) -> Scenario {
     scenario
 }
 
-/// Every 2|2 partition, of every length from less than a view to many.
+/// Builds the case of every 2|2 partition, with durations from less than one view to many views.
 fn halves() -> Case {
     let lengths = [300, 900, 1_100, 2_600, 5_000, 9_000, 20_000, 60_000];
     let scenario = |(left, for_ms): ([usize; 2], u64)| {
@@ -244,7 +251,7 @@ fn halves() -> Case {
     Case { name: "2\\|2 partition", replicas: 4, scenarios: variants.map(scenario).collect() }
 }
 
-/// One 2|2 partition after the other, each in another way.
+/// Builds the case of consecutive 2|2 partitions, each with a different split.
 fn changing_halves() -> Case {
     let scenario = |each_ms: u64| {
         let mut scenario = busy(quiet(4, 12 * each_ms + 1_000));
@@ -259,7 +266,7 @@ fn changing_halves() -> Case {
     Case { name: "2\\|2 partitions, one after the other", replicas: 4, scenarios }
 }
 
-/// f adversaries that make others lock alone, all the time and after.
+/// Builds the case of f adversaries that keep making single replicas lock, even after the other faults end.
 fn hidden_locks(replicas: usize) -> Case {
     let faults = CommitteeSize::new(replicas).map_or(0, CommitteeSize::faults);
     let scenario = |seed| {
@@ -275,7 +282,8 @@ fn hidden_locks(replicas: usize) -> Case {
     Case { name: "hidden locks, again and again", replicas, scenarios: (0..8).map(scenario).collect() }
 }
 
-/// f adversaries that give every view up before it begins, all the time and after.
+/// Builds the case of f adversaries that time out every view before it starts, even after the other faults
+/// end.
 fn impatient(replicas: usize) -> Case {
     let Case { scenarios, .. } = hidden_locks(replicas);
     let with_impatient = |mut scenario: Scenario| {
@@ -286,7 +294,7 @@ fn impatient(replicas: usize) -> Case {
     Case { name: "f give every view up at once", replicas, scenarios }
 }
 
-/// More commands at once than a block holds, from two replicas that have not as many of them.
+/// Builds the case of a burst of more commands than fit in a block, split between two replicas.
 fn bursts() -> Case {
     let scenario = |first: usize| {
         let mut scenario = quiet(4, 1_000);
@@ -297,7 +305,7 @@ fn bursts() -> Case {
     Case { name: "5,000 commands at once", replicas: 4, scenarios: [1_001, 2_500].map(scenario).into() }
 }
 
-/// All lose their power at once, at different points of their work.
+/// Builds the case in which all replicas lose power at once, at different points in their processing.
 fn all_lose_power(replicas: usize) -> Case {
     let scenario = |outputs: u64| {
         let mut scenario = busy(quiet(replicas, 6_000));
@@ -314,7 +322,7 @@ fn all_lose_power(replicas: usize) -> Case {
     Case { name: "all lost power at once", replicas, scenarios: (0..24).map(scenario).collect() }
 }
 
-/// One replica is slow for ever, by more than a view's time or by less.
+/// Builds the case of one permanently slow replica, with delays both below and above the view timeout.
 fn one_slow(replicas: usize) -> Case {
     let scenario = |(place, by_ms): (usize, u64)| {
         let mut scenario = busy(quiet(replicas, 5_000));
@@ -326,8 +334,8 @@ fn one_slow(replicas: usize) -> Case {
     Case { name: "one is slow for ever", replicas, scenarios: variants.map(scenario).collect() }
 }
 
-/// The last of seven replicas starts when the journals of the others hold only the newest blocks. Those at these places are
-/// adversaries of a kind.
+/// Returns a scenario in which the last of seven replicas starts after the others have pruned their old
+/// blocks. The replicas at the indices in `liars` are adversaries of the given kind.
 #[must_use]
 pub fn joins_beside(kind: AdversaryKind, liars: &[usize]) -> Scenario {
     let mut scenario = quiet(7, 60_000);
@@ -345,7 +353,8 @@ pub fn joins_beside(kind: AdversaryKind, liars: &[usize]) -> Scenario {
     scenario
 }
 
-/// The first primary of PBFT serves all but replica 0, whose one command waits while the others' keep coming.
+/// Returns a PBFT scenario in which the first primary censors replica 0. Its single command stays pending
+/// while other replicas keep submitting.
 #[must_use]
 pub fn leaves_one_out() -> Scenario {
     let mut scenario = quiet(4, 10);
@@ -361,16 +370,18 @@ pub fn leaves_one_out() -> Scenario {
     scenario
 }
 
-/// Replica 0 has timed out in view 3, which it alone has entered, replica 1 in view 2, replica 2 in view 1. Replica 3, whose
-/// timeouts made the certificates, is gone. So the three can meet only if replica 0 has kept the certificate of view 2, and
-/// replica 1 that of view 1.
+/// Returns a scenario in which replica 0 has timed out in view 3, which only it has entered, replica 1 in
+/// view 2, and replica 2 in view 1. Replica 3, whose timeouts completed the certificates, is permanently
+/// down. The three can reach a common view only if replica 0 persisted the certificate of view 2 and replica
+/// 1 that of view 1.
 #[must_use]
 pub fn each_in_another_view() -> Scenario {
     let mut scenario = quiet(4, 7_500);
     let submission = |place| Submission { at_ms: 10, at: replica(place), body: Vec::new() };
     scenario.submissions = (0..4).map(submission).collect();
-    // All links are cut but for two times: replicas 0, 1 and 3 hear each other once they have given view 1 up, and do not
-    // any more when they give up view 2, whose leader is replica 2; then replica 0 alone hears of the others' timeouts.
+    // All links are cut except during two periods. In the first, replicas 0, 1 and 3 are connected after
+    // timing out view 1. It ends before they time out view 2, which replica 2 leads. In the second, only
+    // replica 0 receives the others' timeouts.
     let (meeting_ms, hearing_ms) = ((1_500, 2_400), (4_000, 5_400));
     for from in 0..4 {
         for to in (0..4).filter(|to| *to != from) {

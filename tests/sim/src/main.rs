@@ -1,8 +1,8 @@
-//! `quorate-sim`: runs seeds and says which broke an invariant. The library runs them; this file reads arguments
-//! and writes lines.
+//! `quorate-sim` runs simulation seeds and reports those that violate an invariant. The library runs the
+//! simulations. This file parses arguments and prints results.
 //!
-//! Invariant: exit code 0 means that every seed kept every invariant and enough happened in them, 1 that not, 2 a wrong
-//! argument.
+//! Exit codes: 0 if every seed kept every invariant and the runs had enough activity, 1 otherwise, and 2 for
+//! invalid arguments.
 
 use clap::{
     Parser,
@@ -25,7 +25,7 @@ use std::{
     thread,
 };
 
-/// Runs the production consensus and journal on virtual time under seeded faults and adversaries.
+/// Run the production consensus and journal code on virtual time, with seeded faults and adversaries.
 #[derive(Debug, Parser)]
 #[command(version, args_conflicts_with_subcommands = true)]
 struct Arguments {
@@ -33,13 +33,13 @@ struct Arguments {
     command: Option<SimCommand>,
     #[command(flatten)]
     run: Seeds,
-    /// The committee's size; by default the seed chooses a small one: 1, 4, 5, 6, 7 or 10
+    /// Number of replicas. By default the seed chooses 1, 4, 5, 6, 7 or 10
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=100))]
     replicas: Option<u16>,
-    /// Adversaries of these kinds only, as many as the committee may have; by default the seed chooses
+    /// Use only these kinds of adversary, as many as the committee tolerates. By default the seed chooses
     #[arg(long, value_delimiter = ',', value_enum)]
     byzantine: Vec<AdversaryKind>,
-    /// The protocol; by default the seed chooses
+    /// Consensus protocol. By default the seed chooses
     #[arg(long, value_parser = protocol())]
     protocol: Option<Protocol>,
 }
@@ -49,51 +49,53 @@ fn protocol() -> impl TypedValueParser<Value = Protocol> {
         .try_map(|name| Protocol::named(&name).ok_or("unknown"))
 }
 
-/// Which seeds to run, and how.
+/// Options that select the seeds and control how they run.
 #[derive(Clone, Copy, Debug, clap::Args)]
 struct Seeds {
-    /// How many seeds to run
+    /// Number of seeds to run
     #[arg(long, default_value_t = 200, conflicts_with = "seed")]
     seeds: u64,
-    /// The first of them
+    /// First seed to run
     #[arg(long, default_value_t = 0, conflicts_with = "seed")]
     first: u64,
-    /// Run this seed alone
+    /// Run only this seed
     #[arg(long)]
     seed: Option<u64>,
-    /// How many seeds to run at once; by default as many as there are processors
+    /// Number of seeds to run in parallel. Defaults to the number of CPUs
     #[arg(long)]
     jobs: Option<NonZero<usize>>,
-    /// Begin no further seed once one broke an invariant
+    /// Start no more seeds after the first invariant violation
     #[arg(long)]
     stop: bool,
-    /// Tell every event of the one seed
+    /// Print every event of the run selected with --seed
     #[arg(long, requires = "seed")]
     trace: bool,
 }
 
-/// What else it can do.
+/// The subcommands of the simulator.
 #[derive(Clone, Copy, Debug, clap::Subcommand)]
 enum SimCommand {
-    /// Run the cases of recovery and tell how many views and how much virtual time each took, as a table
+    /// Run the liveness cases and print a table of the views and virtual time that each recovery took
     Liveness,
-    /// Run each adversary against conduct and its responses, and tell what followed, as a table
+    /// Run each adversary with conduct responses enabled and print a table of the results
     Conduct,
-    /// Run the whole loop, from engines to agents, and check its plans and status against the truth
+    /// Simulate the whole control loop, from engines to agents, and check its plans and status against the
+    /// ground truth
     WholeLoop(Seeds),
-    /// Run large commands, overload, short pauses, unfair leaders and well-timed restarts
+    /// Run stress scenarios: large commands, overload, short pauses, unfair leaders and restarts at critical
+    /// moments
     Stress {
         #[command(flatten)]
         seeds: Seeds,
-        /// The protocol; by default the seed chooses
+        /// Consensus protocol. By default the seed chooses
         #[arg(long, value_parser = protocol())]
         protocol: Option<Protocol>,
     },
-    /// Run committees that grow, shrink and lose their quorum
+    /// Simulate committees that grow, shrink and lose their quorum
     Epochs(Seeds),
 }
 
-/// Progress is told each time that so many seeds are done.
+/// The number of seeds between progress lines.
 const PROGRESS_SEEDS: u64 = 500;
 
 fn main() -> ExitCode {
@@ -108,12 +110,12 @@ fn main() -> ExitCode {
     };
     match done {
         Ok(true) => ExitCode::SUCCESS,
-        // Nobody reads on: there is nobody to tell.
+        // An I/O error means that the output is closed, so it cannot be reported.
         Ok(false) | Err(_) => ExitCode::FAILURE,
     }
 }
 
-/// Says whether all cases kept their bounds.
+/// Runs and prints the liveness cases. Returns whether all stayed within their limits.
 fn tell_liveness() -> io::Result<bool> {
     let mut all = true;
     for protocol in Protocol::ALL {
@@ -128,7 +130,7 @@ fn tell_liveness() -> io::Result<bool> {
     Ok(all)
 }
 
-/// Says whether no run broke an invariant.
+/// Runs and prints the conduct table. Returns whether no run violated an invariant.
 fn tell_conduct() -> io::Result<bool> {
     let mut all = true;
     for protocol in Protocol::ALL {
@@ -142,14 +144,14 @@ fn tell_conduct() -> io::Result<bool> {
     Ok(all)
 }
 
-/// Says whether all went well.
+/// Runs the selected seeds. Returns whether they kept every invariant and had enough activity.
 fn simulate(arguments: &Arguments) -> io::Result<bool> {
     let report = match arguments.run.seed {
         Some(seed) => one_seed(seed, arguments)?,
         None => many_seeds(arguments)?,
     };
     write!(io::stdout(), "{}", report.details())?;
-    // One seed may be any.
+    // A single seed may be idle, so activity is only checked for a range of seeds.
     let idle = arguments.run.seed.is_none() && !report.is_busy();
     if idle {
         let commits = report.busy_commits_per_hour();
@@ -207,7 +209,8 @@ fn many_seeds(arguments: &Arguments) -> io::Result<Report> {
     Ok(report)
 }
 
-/// Runs the seeds and passes each outcome to `collect`. Runs share nothing, so an outcome is the same whatever runs beside it.
+/// Runs the seeds in parallel and passes each outcome to `collect`. Runs share no state, so parallelism does
+/// not affect an outcome.
 fn in_parallel<T: Send>(
     seeds: Seeds,
     run: impl Fn(u64) -> T + Sync,
@@ -239,7 +242,7 @@ fn in_parallel<T: Send>(
     })
 }
 
-/// Runs the seeds, or the one seed with its trace, and passes each outcome to `collect`.
+/// Runs a range of seeds, or a single seed with optional tracing, and passes each outcome to `collect`.
 fn each_seed<T: Send>(
     seeds: Seeds,
     run: impl Fn(u64, Option<&mut dyn FnMut(&str)>) -> T + Sync,
@@ -262,7 +265,7 @@ fn protocol_flag(protocol: Option<Protocol>) -> String {
     protocol.map_or(String::new(), |protocol| format!(" --protocol {}", protocol.name()))
 }
 
-/// Returns whether no seed broke an invariant.
+/// Runs the whole-loop simulation. Returns whether no seed violated an invariant.
 fn simulate_whole_loop(seeds: Seeds) -> io::Result<bool> {
     let mut summary = whole_loop::Summary::default();
     each_seed(
@@ -280,7 +283,7 @@ fn simulate_whole_loop(seeds: Seeds) -> io::Result<bool> {
     Ok(summary.violations == 0)
 }
 
-/// Returns whether no seed broke an invariant.
+/// Runs the stress scenarios. Returns whether no seed violated an invariant.
 fn simulate_stress(seeds: Seeds, protocol: Option<Protocol>) -> io::Result<bool> {
     let (mut report, command) = (Report::default(), format!("stress{}", protocol_flag(protocol)));
     each_seed(
@@ -299,7 +302,7 @@ fn simulate_stress(seeds: Seeds, protocol: Option<Protocol>) -> io::Result<bool>
     Ok(report.violations == 0)
 }
 
-/// Returns whether no seed broke an invariant.
+/// Runs the multi-epoch simulation. Returns whether no seed violated an invariant.
 fn simulate_epochs(seeds: Seeds) -> io::Result<bool> {
     let (mut all, mut runs, mut violations) = (epochs::Told::default(), 0, 0);
     each_seed(

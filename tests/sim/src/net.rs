@@ -1,7 +1,7 @@
-//! The network: what becomes of a message between two replicas.
+//! The simulated network, which decides whether and when a message is delivered.
 //!
-//! It carries no bytes and knows no message: it answers when copies arrive. Invariant: once calm, every message
-//! arrives once, within [`CALM_DELAY_MS`].
+//! It never handles message contents, and only returns the delay of each copy. Invariant: once all faults
+//! have healed, every message arrives exactly once, within [`CALM_DELAY_MS`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,59 +11,59 @@ use quorate_types::ReplicaIndex;
 /// The longest delay once all faults have healed, in milliseconds.
 pub const CALM_DELAY_MS: u64 = 50;
 
-/// How long messages take.
+/// A distribution of message delays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delay {
-    /// Any delay up to this is as likely as another.
+    /// Uniformly distributed up to a maximum.
     Uniform {
-        /// In milliseconds.
+        /// The maximum delay in milliseconds.
         most_ms: u64,
     },
-    /// Always nearly the same, so that messages seldom overtake each other.
+    /// Nearly constant, so messages are rarely reordered.
     Steady {
-        /// In milliseconds.
+        /// The base delay in milliseconds.
         ms: u64,
-        /// How much longer at most.
+        /// The maximum extra delay in milliseconds.
         jitter_ms: u64,
     },
-    /// Each further step is half as likely as the one before.
+    /// Geometrically distributed: each additional step is half as likely as the previous one.
     Halving {
-        /// A step, in milliseconds.
+        /// The length of one step in milliseconds.
         step_ms: u64,
     },
-    /// A quick route and a slow one.
+    /// Bimodal: a fast route and a slow route.
     TwoRoutes {
-        /// The quick one takes at most this.
+        /// The maximum delay of the fast route, in milliseconds.
         quick_ms: u64,
-        /// The slow one takes this and up to half as much again.
+        /// The minimum delay of the slow route, in milliseconds. The maximum is 50% higher.
         slow_ms: u64,
-        /// Messages that take the slow one, of a thousand.
+        /// The probability, per mille, that a message takes the slow route.
         slow_per_mille: u64,
     },
-    /// Short, but for a few that take up to fifty times as long.
+    /// Usually short, but a few messages take up to 50 times as long.
     LongTail {
-        /// The usual longest delay in milliseconds.
+        /// The maximum delay of a normal message, in milliseconds.
         usual_ms: u64,
-        /// Messages that take longer, of a thousand.
+        /// The probability, per mille, that a message is in the long tail.
         late_per_mille: u64,
     },
 }
 
-/// How bad the links are.
+/// The loss, duplication, reordering and delay settings of all links.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Weather {
-    /// Messages lost, of a thousand.
+    /// The probability, per mille, that a message is lost.
     pub loss_per_mille: u64,
-    /// Messages that arrive twice, of a thousand.
+    /// The probability, per mille, that a message is delivered twice.
     pub duplicates_per_mille: u64,
-    /// Messages that are held back until later ones have overtaken them, of a thousand.
+    /// The probability, per mille, that a message is delayed so that later ones overtake it.
     pub reordered_per_mille: u64,
-    /// How long messages take.
+    /// The distribution of message delays.
     pub delay: Delay,
 }
 
 impl Weather {
-    /// The links of a quiet day.
+    /// Healthy links, with short delays and no loss or duplication.
     pub const CALM: Self = Self {
         loss_per_mille: 0,
         duplicates_per_mille: 0,
@@ -72,27 +72,27 @@ impl Weather {
     };
 }
 
-/// What became of the messages of a run.
+/// The message delivery counters of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
-    /// Messages that were sent.
+    /// The number of messages sent.
     pub sent: u64,
-    /// Messages that met a cut link.
+    /// The number of messages dropped on a cut link.
     pub cut_off: u64,
-    /// Messages that were lost.
+    /// The number of messages lost at random.
     pub lost: u64,
-    /// Messages that arrive twice.
+    /// The number of messages delivered twice.
     pub doubled: u64,
-    /// Copies that were held back.
+    /// The number of copies given an extra delay to reorder them.
     pub held_back: u64,
-    /// Copies that arrive before one that was sent earlier over the same link.
+    /// The number of copies that arrived before an earlier one on the same link.
     pub overtaking: u64,
-    /// Copies that took a second or longer.
+    /// The number of copies that took one second or longer.
     pub late: u64,
 }
 
 impl Traffic {
-    /// Adds another run's.
+    /// Adds the counters of another run.
     pub const fn add(&mut self, other: Self) {
         let Self { sent, cut_off, lost, doubled, held_back, overtaking, late } = other;
         self.sent += sent;
@@ -107,32 +107,34 @@ impl Traffic {
 
 type Link = (ReplicaIndex, ReplicaIndex);
 
-/// The links between all pairs, each direction by itself.
+/// The simulated links between all pairs of replicas. Each direction is independent.
 #[derive(Debug)]
 pub struct Network {
     weather: Weather,
     cut: BTreeSet<Link>,
-    /// Until when a link lets nothing through; then all that waited arrives.
+    /// The time until which each stalled link delivers nothing. The queued messages arrive afterwards.
     clogged: BTreeMap<Link, u64>,
-    /// By how many milliseconds at most each slow replica's messages are late, both ways, and until when.
+    /// For each slow replica, the maximum extra delay in both directions and the time at which it ends, in
+    /// milliseconds.
     slow: BTreeMap<ReplicaIndex, (u64, u64)>,
-    /// When the last of a link's messages so far arrives.
+    /// The latest scheduled arrival time on each link.
     newest: BTreeMap<Link, u64>,
     traffic: Traffic,
     stream: Stream,
 }
 
-/// How much longer a late message may take than a usual one.
+/// The maximum ratio of a long-tail delay to a normal delay.
 const LATENESS: u64 = 50;
 
-/// How long a message is held back at most: several times the usual delay, shorter than a view.
+/// The maximum extra delay of a reordered message. It is several times the normal delay but shorter than a
+/// view.
 const HELD_BACK_MS: u64 = 700;
 
-/// A delay from which a message counts as late: the shortest view.
+/// The delay at which a message counts as late. Equal to the shortest view timeout.
 const LATE_MS: u64 = 1_000;
 
 impl Network {
-    /// Links in this weather, none of them cut.
+    /// Creates a fully connected network with the given link conditions.
     #[must_use]
     pub fn new(weather: Weather, stream: Stream) -> Self {
         Self {
@@ -146,18 +148,18 @@ impl Network {
         }
     }
 
-    /// What became of the messages so far.
+    /// Returns the delivery counters so far.
     #[must_use]
     pub const fn traffic(&self) -> Traffic {
         self.traffic
     }
 
-    /// Clogs one direction of a link until then.
+    /// Stalls one direction of a link until `until_ms`.
     pub fn clog(&mut self, from: ReplicaIndex, to: ReplicaIndex, until_ms: u64) {
         self.clogged.insert((from, to), until_ms);
     }
 
-    /// Makes a replica's links slow until then.
+    /// Delays a replica's messages by up to `by_ms` until `until_ms`.
     pub fn slow_down(&mut self, replica: ReplicaIndex, by_ms: u64, until_ms: u64) {
         self.slow.insert(replica, (by_ms, until_ms));
     }
@@ -167,18 +169,18 @@ impl Network {
         self.cut.insert((from, to));
     }
 
-    /// Mends one direction of a link; says whether it was cut.
+    /// Restores one direction of a link. Returns whether it was cut.
     pub fn mend(&mut self, from: ReplicaIndex, to: ReplicaIndex) -> bool {
         self.cut.remove(&(from, to))
     }
 
-    /// Whether a message can pass.
+    /// Returns whether the link from `from` to `to` is up.
     #[must_use]
     pub fn passes(&self, from: ReplicaIndex, to: ReplicaIndex) -> bool {
         !self.cut.contains(&(from, to))
     }
 
-    /// Mends all links and ends all loss.
+    /// Restores all links and clears all network faults.
     pub fn calm(&mut self) {
         self.cut.clear();
         self.clogged.clear();
@@ -186,7 +188,8 @@ impl Network {
         self.weather = Weather::CALM;
     }
 
-    /// After how many milliseconds each copy of a message arrives; none when it is lost.
+    /// Returns the delay of each copy of a message, in milliseconds. The result is empty if the message is
+    /// lost.
     pub fn delays_ms(&mut self, now_ms: u64, from: ReplicaIndex, to: ReplicaIndex) -> Vec<u64> {
         self.traffic.sent += 1;
         if !self.passes(from, to) {
@@ -203,7 +206,7 @@ impl Network {
         (0..copies).map(|_| self.copy_ms(now_ms, from, to)).collect()
     }
 
-    /// After how many milliseconds one copy arrives.
+    /// Returns the delay of one copy of a message, in milliseconds.
     fn copy_ms(&mut self, now_ms: u64, from: ReplicaIndex, to: ReplicaIndex) -> u64 {
         let clogged_ms = self.clogged.get(&(from, to)).map_or(0, |until_ms| until_ms.saturating_sub(now_ms));
         let slow = [from, to].into_iter().filter_map(|end| self.slow.get(&end));

@@ -1,9 +1,9 @@
-//! An honest replica: the production core and journal under a driver that keeps the rule *durable before
-//! visible*, one output at a time, so that a crash fits between any two.
+//! An honest simulated replica: the production core and journal, with a driver that enforces *durable before
+//! visible*. The driver executes one output at a time, so a crash can occur between any two.
 //!
-//! It knows no network and no other replica. A [`Plant`] makes the driver break one rule on purpose, to prove
-//! that the invariants see it. Invariant: without a plant, nothing leaves while an entry that it depends on is
-//! unsynced.
+//! It has no access to the network or other replicas. A [`Plant`] makes the driver break one rule on purpose,
+//! to prove that the invariants detect it. Invariant: without such a bug, no message is sent while a journal
+//! entry that it depends on is unsynced.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -26,30 +26,31 @@ use quorate_cycle::{Alarm, Decided, Ending, Folded, Output as CycleOutput, Seal}
 use quorate_disk::Salt;
 use quorate_types::{Committee, Digest, Evidence, Millis, Protocol, PublicKey, ReplicaIndex, TargetId};
 
-/// The chunks of the simulated snapshots: so small that there are several.
+/// The chunk size of simulated snapshots. It is small so that each snapshot has several chunks.
 const CHUNK_BYTES: usize = 200;
 
-/// A fault that the simulator plants in a replica's driver to prove that the invariants see it.
+/// A bug that the simulator injects into a replica's driver, to prove that the invariants detect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Plant {
-    /// Messages leave before what they depend on is synced.
+    /// Sends messages before the journal entries they depend on are synced.
     SendsBeforeSync,
-    /// A restart begins with an empty disk.
+    /// Restarts with an empty disk.
     ForgetsJournal,
-    /// For each vote it signs another for a block that does not exist.
+    /// Signs a second vote, for a block that does not exist, with every vote.
     VotesTwice,
-    /// It names another state than its own at checkpoints.
+    /// Signs checkpoints for a state that differs from its real state.
     NamesAnotherState,
 }
 
-/// A replica's monotonic clock: it begins anywhere and runs a little fast or slow.
+/// A replica's monotonic clock. It has an arbitrary offset and runs slightly fast or slow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Clock {
-    /// What it shows when the run begins, in milliseconds.
+    /// The clock reading at the start of the run, in milliseconds.
     pub offset_ms: u64,
-    /// Its milliseconds in a thousand true ones.
+    /// The clock rate, in milliseconds per 1,000 ms of virtual time.
     pub rate_per_mille: u64,
-    /// How far its wall clock is ahead of the true time, in milliseconds: less than the grace, until somebody sets it.
+    /// How far the wall clock is ahead of virtual time, in milliseconds. This is less than the grace period
+    /// unless a fault sets the clock.
     pub skew_ms: i64,
 }
 
@@ -58,81 +59,81 @@ impl Clock {
         Millis::new(self.offset_ms + now_ms * self.rate_per_mille / 1000)
     }
 
-    /// The first true millisecond at which it shows at least this.
+    /// Returns the earliest virtual time, in milliseconds, at which the clock reads at least `shown`.
     fn when(self, shown: Millis) -> u64 {
         let since = shown.as_millis().saturating_sub(self.offset_ms);
         (since * 1000).div_ceil(self.rate_per_mille)
     }
 }
 
-/// What carrying out one output did.
+/// The observable result of executing one output.
 #[derive(Clone, Debug)]
 pub enum Effect {
-    /// Something was appended to the journal, or nothing is to be seen.
+    /// An internal effect only, such as an append to the journal.
     Inside,
-    /// Words left for one peer.
+    /// A message was sent to one peer.
     Sent {
-        /// For whom.
+        /// The recipient of the message.
         to: ReplicaIndex,
-        /// What.
+        /// The content of the message.
         words: Words,
     },
-    /// A block reached the application.
+    /// A committed block was applied to the application.
     Committed(CommittedBlock),
-    /// A checkpoint with the own state is certified.
+    /// A checkpoint that matches this replica's state was certified.
     Stable(StableCheckpoint),
-    /// A checkpoint with another state is certified.
+    /// A checkpoint that differs from this replica's state was certified.
     Diverged(StableCheckpoint),
-    /// The application begins at a checkpoint.
+    /// The application state was replaced with a checkpoint's snapshot.
     Installed(Begun),
-    /// The control cycle folded a block.
+    /// The control cycle applied a block to the replicated state.
     Folded(Folded),
-    /// The control cycle handed a command in.
+    /// The control cycle submitted a command.
     Submitted(Command),
-    /// A control cycle ran.
+    /// The control cycle ran and derived its plans.
     Decided(Decided),
-    /// A quorum endorsed a plan, by its target, sequence number and digest.
+    /// A quorum endorsed the plan with this target, sequence number and digest.
     Certified(String, u64, Digest),
     /// The control cycle raised an alarm.
     Alarm(Alarm),
-    /// Its core saw a replica contradict itself, or sign what does not verify.
+    /// The core detected that a replica equivocated or signed invalid data.
     Witnessed(Box<Evidence>),
-    /// The replica crashed instead, of this.
+    /// The replica crashed, for the given reason, instead of executing the output.
     Crashed(&'static str),
 }
 
-/// What a replica has from its past after a start.
+/// The state that a replica recovered from its journal at startup.
 #[derive(Debug)]
 pub struct Started {
-    /// The checkpoint of the journal that the application begins at.
+    /// The checkpoint from which the application was restored, if any.
     pub begun: Option<Begun>,
     /// The committed blocks of the journal, lowest first.
     pub redelivered: Vec<Redelivered>,
 }
 
-/// A committed block that is applied again after a start.
+/// A committed block that is replayed from the journal at startup.
 #[derive(Debug)]
 pub struct Redelivered {
-    /// The block.
+    /// The block and its certificate.
     pub committed: CommittedBlock,
-    /// The control cycle's root after it.
+    /// The control cycle's state root after the block.
     pub root: Option<Digest>,
-    /// What it changed.
+    /// The changes that the block made to the replicated state.
     pub folded: Option<Folded>,
 }
 
-/// An application that begins at a checkpoint.
+/// The application state restored from a checkpoint.
 #[derive(Clone, Debug)]
 pub struct Begun {
-    /// The checkpoint.
+    /// The certified checkpoint that was restored.
     pub checkpoint: StableCheckpoint,
-    /// The application at it.
+    /// The application state at the checkpoint.
     pub application: Application,
-    /// The control cycle's root, where there is a cycle.
+    /// The control cycle's state root, if the scenario has a control cycle.
     pub root: Option<Digest>,
 }
 
-/// One honest replica: running or down, its disk stays.
+/// One honest simulated replica. Its disk persists while it is down.
 #[derive(Debug)]
 pub struct Node {
     config: Config,
@@ -140,12 +141,12 @@ pub struct Node {
     disk: SimDisk,
     salts: Stream,
     segment_bytes: u64,
-    /// Whether PBFT sends suspicions, as under rules 3.
+    /// Whether PBFT sends suspicion messages, as it does under rules version 3.
     pub(crate) uses_suspicions: bool,
     plant: Option<Plant>,
     telemetry: Option<Arc<Telemetry>>,
     running: Option<Running>,
-    /// How many more outputs are carried out before a crash, and which crash.
+    /// A scheduled crash: the number of outputs to execute first, and the kind of crash.
     fuse: Option<(u64, Crash)>,
     incarnation: u64,
 }
@@ -155,21 +156,21 @@ struct Running {
     core: Core,
     history: History<SimDisk>,
     application: Application,
-    /// The command that has ended the epoch.
+    /// The body of the command that ended the epoch.
     end: Option<Vec<u8>>,
-    /// Whether the application has the state of its epoch's beginning, or a later one (rule CONS-E3).
+    /// Whether the application has the epoch's initial state or a later one (rule CONS-E3).
     has_state: bool,
-    /// Blocks that come again, now that it has one.
+    /// Committed blocks to replay now that the application has its initial state.
     again: VecDeque<CommittedBlock>,
     control: Option<Control>,
     interval: u64,
-    /// Whether something was persisted that must be synced before anything leaves.
+    /// Whether the journal must be synced before the next message is sent.
     owes_sync: bool,
     sending: VecDeque<(ReplicaIndex, Words)>,
 }
 
 impl Node {
-    /// A replica that was never started, with an empty disk.
+    /// Creates a replica that has never been started and has an empty disk.
     #[must_use]
     pub const fn new(
         config: Config,
@@ -196,11 +197,11 @@ impl Node {
         }
     }
 
-    /// Opens the journal and becomes the replica that it tells of.
+    /// Starts the replica by opening its journal and recovering its state from it.
     ///
     /// # Errors
-    /// The reason for which the journal or its records were refused. On a disk that works and was not damaged that is
-    /// a fault of the production code or of the plant.
+    /// Fails if the journal or one of its records is rejected. On a healthy, undamaged disk this indicates a
+    /// bug in the production code, or an injected bug.
     pub fn start(&mut self, now_ms: u64) -> Result<Started, String> {
         if self.plant == Some(Plant::ForgetsJournal) {
             self.disk = SimDisk::new(self.salts.clone());
@@ -264,25 +265,26 @@ impl Node {
         Ok((history, core, recovered))
     }
 
-    /// Gives the core an input; nothing happens while the replica is down.
+    /// Passes an input to the core. Does nothing while the replica is down.
     ///
     /// # Errors
-    /// The core's own refusal.
+    /// Fails if the core rejects the input.
     pub fn handle(&mut self, now_ms: u64, input: Input) -> Result<(), Rejected> {
         let now = self.clock.shows(now_ms);
         self.running.as_mut().map_or(Ok(()), |running| running.core.handle(now, input))
     }
 
-    /// Takes a peer's endorsement. What the cycle refuses is counted against the peer, and is none of ours here.
+    /// Passes a peer's endorsement to the control cycle, and returns whether it was accepted. The cycle
+    /// counts a rejection against the peer, so it is not an error here.
     pub fn take_endorsement(&mut self, from: ReplicaIndex, endorsement: Endorsement) -> bool {
         let control = self.running.as_mut().and_then(|running| running.control.as_mut());
         control.is_none_or(|control| control.cycle().receive(from, endorsement).is_ok())
     }
 
-    /// A link to a peer came up: what it may have missed is sent again.
+    /// Handles a new connection to a peer by resending messages that the peer may have missed.
     ///
     /// # Errors
-    /// The core's own refusal.
+    /// Fails if the core rejects the input.
     pub fn connected(&mut self, now_ms: u64, peer: ReplicaIndex) -> Result<(), Rejected> {
         let now = self.clock.shows(now_ms);
         let Some(running) = &mut self.running else { return Ok(()) };
@@ -293,10 +295,10 @@ impl Node {
         running.core.handle(now, Input::PeerConnected(peer))
     }
 
-    /// Its own time has come: the core's timer, the driver's beat.
+    /// Runs the core's timer and the driver's periodic tick, if they are due.
     ///
     /// # Errors
-    /// The core's own refusal.
+    /// Fails if the core rejects the input.
     pub fn wake(&mut self, now_ms: u64) -> Result<(), Rejected> {
         let now = self.clock.shows(now_ms);
         let Some(running) = &mut self.running else { return Ok(()) };
@@ -312,10 +314,11 @@ impl Node {
         Ok(())
     }
 
-    /// Carries out the next output; `None` when there is none, or the replica is down.
+    /// Executes the next output. Returns `None` if there is none or the replica is down.
     ///
     /// # Errors
-    /// The journal's failure on a disk that was not asked to fail: a fault of the production code.
+    /// Fails if the journal fails without an injected disk fault, which indicates a bug in the production
+    /// code.
     pub fn step(&mut self, now_ms: u64) -> Result<Option<Effect>, String> {
         let now = self.clock.shows(now_ms);
         let Some(running) = self.running.as_mut() else { return Ok(None) };
@@ -334,7 +337,7 @@ impl Node {
             None => {}
         }
         match running.carry_out(next, now, &self.config, self.plant) {
-            // A replica whose journal fails ends.
+            // A replica exits when its journal fails.
             Err(_) if self.disk.has_failed() => {
                 self.crash(Crash::Process);
                 Ok(Some(Effect::Crashed("ended by its journal")))
@@ -343,15 +346,15 @@ impl Node {
         }
     }
 
-    /// The state that its epoch begins with is here (rule CONS-E3).
+    /// Provides the initial state of the replica's epoch (rule CONS-E3).
     ///
     /// # Errors
-    /// The core's own refusal.
+    /// Fails if the core rejects the snapshot.
     pub fn begin(&mut self, now_ms: u64, snapshot: Snapshot) -> Result<(), Rejected> {
         self.handle(now_ms, Input::Begin(snapshot))
     }
 
-    /// How its epoch ended, once a quorum has certified it.
+    /// Returns the epoch's final checkpoint record, once a quorum has certified it.
     #[must_use]
     pub fn end(&self) -> Option<Base> {
         let running = self.running.as_ref().filter(|running| running.has_ended(&self.config))?;
@@ -361,14 +364,15 @@ impl Node {
         (application == running.application).then_some(base)
     }
 
-    /// The state after the block that ended the epoch, if that was applied here: what a replica finds in its own journal.
+    /// Returns the state after the block that ended the epoch, if this replica applied that block. A
+    /// production replica finds this state in its journal.
     #[must_use]
     pub fn ended_state(&self) -> Option<Snapshot> {
         let running = self.running.as_ref()?;
         running.state(Some(running.end.clone()?), None).ok()
     }
 
-    /// The state at the newest certified checkpoint.
+    /// Returns the snapshot of the latest certified checkpoint.
     #[must_use]
     pub fn checkpoint_state(&self) -> Option<Snapshot> {
         let running = self.running.as_ref()?;
@@ -376,10 +380,10 @@ impl Node {
         Some(running.history.base_for(stable).ok()??.snapshot)
     }
 
-    /// Closes its epoch (rule CONS-E4); gives its last word and the state.
+    /// Closes the replica's epoch (rule CONS-E4), and returns its signed closing statement and its state.
     ///
     /// # Errors
-    /// What keeps it from that.
+    /// Fails if the replica is down, has lost its signing history, or cannot write its journal.
     pub fn close(&mut self) -> Result<(Closing, Snapshot), String> {
         let running = self.running.as_mut().ok_or("it is down")?;
         let state = running.state(None, None)?;
@@ -393,12 +397,12 @@ impl Node {
         Ok((closing, state))
     }
 
-    /// Its clock leaps ahead.
+    /// Advances the replica's monotonic clock by `by_ms`.
     pub const fn leap(&mut self, by_ms: u64) {
         self.clock.offset_ms += by_ms;
     }
 
-    /// Its wall clock is set, so far from the true time.
+    /// Sets the offset of the replica's wall clock from virtual time.
     pub fn set_wall_clock(&mut self, skew_ms: i64) {
         self.clock.skew_ms = skew_ms;
         if let Some(control) = self.running.as_mut().and_then(|running| running.control.as_mut()) {
@@ -406,24 +410,24 @@ impl Node {
         }
     }
 
-    /// Ends the replica now.
+    /// Crashes the replica immediately.
     pub fn crash(&mut self, crash: Crash) {
         self.running = None;
         self.fuse = None;
         self.disk.crash(crash);
     }
 
-    /// Ends the replica after so many more outputs.
+    /// Schedules a crash after the given number of further outputs.
     pub const fn crash_after(&mut self, outputs: u64, crash: Crash) {
         self.fuse = Some((outputs, crash));
     }
 
-    /// Takes back a crash that has not come.
+    /// Cancels a scheduled crash.
     pub const fn spare(&mut self) {
         self.fuse = None;
     }
 
-    /// When it wants to be woken, in true milliseconds.
+    /// Returns the virtual time of the replica's next timer, in milliseconds.
     #[must_use]
     pub fn next_wake_ms(&self) -> Option<u64> {
         let running = self.running.as_ref()?;
@@ -432,58 +436,58 @@ impl Node {
         [timer, beat].into_iter().flatten().min()
     }
 
-    /// The running core.
+    /// Returns the consensus core, if the replica is running.
     #[must_use]
     pub fn core(&self) -> Option<&Core> {
         self.running.as_ref().map(|running| &running.core)
     }
 
-    /// The digest of the running application.
+    /// Returns the application digest, if the replica is running.
     #[must_use]
     pub fn state(&self) -> Option<Digest> {
         self.running.as_ref().map(|running| running.application.digest())
     }
 
-    /// The root of the running control cycle, if there is one.
+    /// Returns the control cycle's state root, if the replica is running and has a control cycle.
     #[must_use]
     pub fn root(&self) -> Option<Digest> {
         self.running.as_ref()?.control.as_ref().map(Control::root)
     }
 
-    /// How much of its history is kept.
+    /// Returns how much history the replica's journal retains.
     #[must_use]
     pub fn kept(&self) -> Option<Kept> {
         self.running.as_ref().map(|running| running.history.kept())
     }
 
-    /// The sequence number of the newest plan that its control cycle logged for a target; zero before any.
+    /// Returns the sequence number of a target's latest logged plan, or 0 if it has none.
     #[must_use]
     pub fn newest_plan(&self, target: &TargetId) -> u64 {
         let control = self.running.as_ref().and_then(|running| running.control.as_ref());
         control.map_or(0, |control| control.newest_plan(target))
     }
 
-    /// The most endorsements that it keeps of one peer.
+    /// Returns the largest number of endorsements stored for any one peer.
     #[must_use]
     pub fn kept_endorsements(&self) -> usize {
         let control = self.running.as_ref().and_then(|running| running.control.as_ref());
         control.map_or(0, Control::kept_endorsements)
     }
 
-    /// The disk, to look at.
+    /// Returns the replica's simulated disk.
     #[must_use]
     pub const fn disk(&self) -> &SimDisk {
         &self.disk
     }
 
-    /// How often it was started.
+    /// Returns the number of times the replica has been started.
     #[must_use]
     pub const fn incarnation(&self) -> u64 {
         self.incarnation
     }
 }
 
-/// What is carried out next.
+/// The next output to execute.
 enum Next {
     Send(ReplicaIndex, Words),
     Core(Output),
@@ -504,7 +508,7 @@ impl Running {
         self.control.as_mut()?.cycle().poll_output().map(Next::Cycle)
     }
 
-    /// Applies a block of the journal again; gives what it changed.
+    /// Replays a block from the journal and returns the changes it made.
     fn replay(&mut self, committed: &CommittedBlock) -> Result<Option<Folded>, String> {
         let Some(control) = &mut self.control else { return Ok(None) };
         let (seals, folded) = control.replay(&committed.block);
@@ -521,17 +525,18 @@ impl Running {
         Ok(())
     }
 
-    /// Whether the application takes the next block.
+    /// Returns whether the application accepts the next block.
     fn takes_blocks(&self, config: &Config) -> bool {
         self.has_state && !self.has_ended(config)
     }
 
-    /// Whether the block that ended the epoch was applied (rule CONS-E2).
+    /// Returns whether the block that ended the epoch has been applied (rule CONS-E2).
     fn has_ended(&self, config: &Config) -> bool {
         self.application.epoch() > config.committee.epoch()
     }
 
-    /// The application's state in chunks; what ended the epoch stands before it.
+    /// Returns the application state as a chunked snapshot. The command that ended the epoch, if any, is the
+    /// first chunk.
     fn state(&self, end: Option<Vec<u8>>, plant: Option<Plant>) -> Result<Snapshot, String> {
         let cycle = self.control.as_ref().map(|control| control.snapshot().0);
         let mut state = borsh::to_vec(&(&self.application, cycle)).map_err(|error| error.to_string())?;
@@ -543,7 +548,8 @@ impl Running {
         Snapshot::of_chunks(chunks.collect()).map_err(|error| error.to_string())
     }
 
-    /// Names the state after a block at whose height a checkpoint is due, or that ends the epoch with this command.
+    /// Takes a snapshot and passes its ID to the core, if a checkpoint is due at this block or the block ends
+    /// the epoch with the command `end`.
     fn name_state(
         &mut self,
         committed: &CommittedBlock,
@@ -572,7 +578,7 @@ impl Running {
         self.core.handle(now, input).map_err(|error| error.to_string())
     }
 
-    /// The application begins at a checkpoint.
+    /// Restores the application state from a checkpoint's snapshot.
     fn install(&mut self, checkpoint: StableCheckpoint, snapshot: &Snapshot) -> Result<Begun, String> {
         let (application, cycle) = read_state(snapshot)?;
         self.application = application;
@@ -723,7 +729,7 @@ impl Running {
     }
 }
 
-/// Who stays, by the command that ended the epoch.
+/// Returns the members that remain in the next committee, according to the command that ended the epoch.
 fn heirs(committee: &Committee, end: &[u8]) -> Result<Heirs, String> {
     let next = next_root(end).ok_or("something else has ended the epoch")?;
     let keys = next.replicas.iter().map(|replica| PublicKey::from_bytes(replica.ed25519.as_bytes()));
@@ -732,7 +738,8 @@ fn heirs(committee: &Committee, end: &[u8]) -> Result<Heirs, String> {
     Ok(Heirs::of(committee, &next))
 }
 
-/// The application and the control cycle of a state, without what ended the epoch.
+/// Decodes the application and control cycle state from a snapshot, skipping the chunk that records the
+/// epoch's ending.
 fn read_state(snapshot: &Snapshot) -> Result<(Application, Option<Vec<u8>>), String> {
     let chunks = snapshot.chunks();
     let is_end = chunks.first().is_some_and(|chunk| Ending::next_in(chunk).is_some());

@@ -1,9 +1,11 @@
-//! The rules of operators' requests and agents' receipts, restated from their documentation: which request counts,
-//! which target is stopped, whose receipts are taken, that nothing is logged for a stopped target, and that no head lets an
-//! agent apply a plan that lacks an approval.
+//! A reference model of the rules for operator requests and agent receipts, written from their documentation.
+//! It checks which requests take effect, which targets are stopped and which receipts are accepted. It also
+//! checks that no plan is logged for a stopped target, and that no head lets an agent apply a plan that lacks
+//! an approval.
 //!
-//! It reads what the fold says it did, in the order of heights, and judges it by books of its own. It verifies no signature:
-//! what takes effect must be among what operators and agents handed in. Invariant: each height is read once.
+//! The model reads the fold's changes in height order and compares them with its own state. It verifies no
+//! signatures. Instead, everything that takes effect must have been submitted by an operator or an agent.
+//! Invariant: each height is read once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,27 +29,27 @@ use quorate_knowledge::{
 };
 use quorate_types::{Digest, Envelope, KeyId, ReplicaIndex, TargetId, UnixMillis};
 
-/// How much of what operators, agents and replicas handed in took effect.
+/// Counts of the operator requests, plans and receipts that were accepted or refused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Operators' requests that took effect.
+    /// The number of operator requests that took effect.
     pub requests: u64,
-    /// Operators' requests that were refused.
+    /// The number of operator requests that were refused.
     pub refused_requests: u64,
-    /// How often other policies came into force.
+    /// The number of policy changes that took effect.
     pub policy_changes: u64,
-    /// Plans that were logged.
+    /// The number of plans that were logged.
     pub plans: u64,
-    /// Certified plans that were refused.
+    /// The number of certified plans that were refused.
     pub refused_plans: u64,
-    /// Receipts that were logged.
+    /// The number of receipts that were logged.
     pub receipts: u64,
-    /// Receipts that were refused.
+    /// The number of receipts that were refused.
     pub refused_receipts: u64,
 }
 
 impl Counts {
-    /// Adds another run's.
+    /// Adds the counts of another run.
     pub const fn add(&mut self, other: Self) {
         let Self {
             requests,
@@ -68,23 +70,23 @@ impl Counts {
     }
 }
 
-/// A plan that became logged, for its agent.
+/// A newly logged plan, to be passed to its target's agent.
 #[derive(Clone, Debug)]
 pub struct Logged {
-    /// Its target's place in the genesis.
+    /// The index of the plan's target in the genesis.
     pub place: usize,
     /// The plan.
     pub plan: Plan,
-    /// SHA-256 of its body.
+    /// The SHA-256 digest of the plan's body.
     pub digest: Digest,
 }
 
 #[derive(Debug, Default)]
 struct Book {
     owner: String,
-    /// Whose stops hold, each with the counter of the newest request for it.
+    /// The operators with an active stop on this target, each with the counter of its newest stop request.
     stopped_by: BTreeMap<KeyId, u64>,
-    /// The newest control cycle when the last stop was lifted.
+    /// The newest control cycle at the time when the last stop was lifted.
     lifted: u64,
     /// Whether a plan has failed, or was withdrawn or undone, so that the owner may have to resume it without a stop.
     had_setback: bool,
@@ -92,15 +94,15 @@ struct Book {
     newest: u64,
     logged: BTreeMap<u64, Digest>,
     bound: BTreeSet<KeyId>,
-    /// The newest plan's need of an approval by the target's owner.
+    /// The approval that the newest plan needs from the target's owner, if any.
     question: Option<Question>,
 }
 
-/// Whether the newest plan may be applied.
+/// The approval state of a target's newest plan.
 #[derive(Debug)]
 struct Question {
     until: UnixMillis,
-    /// For whom those acted who approved.
+    /// The owners whose operators have approved the plan.
     approved_for: BTreeSet<String>,
     answer: Permission,
 }
@@ -112,21 +114,21 @@ enum Permission {
     No,
 }
 
-/// The books.
+/// The reference model's state: the expected stops, plans, key bindings and receipts.
 #[derive(Debug)]
 pub struct Orders {
     height: u64,
     now: Option<UnixMillis>,
     cycle: u64,
     counters: BTreeMap<KeyId, u64>,
-    /// The counters of logged receipts, by their keys.
+    /// The counters of logged receipts, by signing key.
     receipts: BTreeMap<KeyId, BTreeSet<u64>>,
-    /// What was told of each target, by the bodies.
+    /// The target and body digest of each logged receipt.
     accounts: BTreeSet<(TargetId, Digest)>,
     books: BTreeMap<TargetId, Book>,
-    /// What operators signed, by the digest of its body and the operator: two may sign the same words.
+    /// The signed requests, by body digest and operator. Two operators may sign the same body.
     asked: BTreeMap<(Digest, u8), OperatorRequest>,
-    /// The digests of the envelopes that agents signed.
+    /// The digests of the receipt envelopes that agents signed.
     answered: BTreeSet<Digest>,
     ballots: Ballots,
     /// The replicas for which a quarantine is proposed.
@@ -135,7 +137,7 @@ pub struct Orders {
 }
 
 impl Orders {
-    /// Before the first block, with these policies in force.
+    /// Creates the model as it is before the first block, with these policies in force.
     #[must_use]
     pub fn new(policies: Vec<Policy>) -> Self {
         let book = |place| {
@@ -158,20 +160,21 @@ impl Orders {
         }
     }
 
-    /// An operator signed a request.
+    /// Records that an operator signed a request.
     pub fn asked(&mut self, by: u8, request: &OperatorRequest) {
         self.asked.insert((Digest::of(&request.to_bytes()), by), request.clone());
     }
 
-    /// An agent signed a receipt.
+    /// Records that an agent signed a receipt.
     pub fn answered(&mut self, envelope: &[u8]) {
         self.answered.insert(Digest::of(envelope));
     }
 
-    /// Reads what the fold of a block changed, unless its height was read before. Gives the plans that became logged.
+    /// Checks and applies the changes of a folded block, unless its height was already read. Returns the
+    /// newly logged plans.
     ///
     /// # Errors
-    /// What breaks a rule.
+    /// Returns a description of the rule that was violated.
     pub fn read(&mut self, folded: &Folded) -> Result<Vec<Logged>, String> {
         let height = folded.block.height().number();
         if height != self.height + 1 {
@@ -187,19 +190,20 @@ impl Orders {
         Ok(logged)
     }
 
-    /// Up to which height the log was read. It ends below a height that nobody folds, when all begin at a checkpoint above it.
+    /// Returns the last height that was read. The model stops advancing if no replica folds the next height,
+    /// which happens when all replicas restart from a later checkpoint.
     #[must_use]
     pub const fn height(&self) -> u64 {
         self.height
     }
 
-    /// The digest of the policies in force.
+    /// Returns the digest of the policies in force.
     #[must_use]
     pub fn policies(&self) -> Digest {
         self.ballots.in_force()
     }
 
-    /// The counter of each operator's newest stop that holds.
+    /// Returns the counter of each operator's newest active stop.
     #[must_use]
     pub fn stops(&self) -> BTreeMap<KeyId, u64> {
         let mut stops = BTreeMap::new();
@@ -210,7 +214,8 @@ impl Orders {
         stops
     }
 
-    /// The newest logged plan of a target, and whether it is decided after the last stop, where none holds.
+    /// Returns the sequence number of a target's newest logged plan, and whether the target is stopped or
+    /// that plan was decided after the last resume.
     #[must_use]
     pub fn newest_plan(&self, target: &TargetId) -> (u64, bool) {
         self.books.get(target).map_or((0, false), |book| {
@@ -218,14 +223,14 @@ impl Orders {
         })
     }
 
-    /// SHA-256 of each target's newest logged plan.
+    /// Returns the SHA-256 digest of each target's newest logged plan.
     #[must_use]
     pub fn newest_plans(&self) -> BTreeMap<TargetId, Digest> {
         let newest = |book: &Book| book.logged.get(&book.newest).copied();
         self.books.iter().filter_map(|(target, book)| Some((target.clone(), newest(book)?))).collect()
     }
 
-    /// What operators and agents achieved.
+    /// Returns the counts of accepted and refused requests, plans and receipts.
     #[must_use]
     pub const fn counts(&self) -> Counts {
         self.counts
@@ -260,7 +265,7 @@ impl Orders {
                 self.take(by, &request);
                 Ok(())
             }
-            // One that no operator signed has no digest.
+            // A request without a valid operator signature has no digest.
             Change::OperatorRequestRefused { request: None, .. } => Ok(()),
             Change::OperatorRequestRefused { request: Some((digest, name)), why } => {
                 let (by, request) = self.request(*digest, name)?;
@@ -335,8 +340,9 @@ impl Orders {
         if cycle == before + 1 { Ok(()) } else { Err(format!("control cycle {cycle} after {before}")) }
     }
 
-    /// Nothing is logged for a stopped target, nor what was decided before it was resumed; each target's sequence rises,
-    /// and each plan names the one before.
+    /// Checks and records a logged plan. Its target must not be stopped, and the plan must have been decided
+    /// after the last resume. Each target's sequence numbers must increase, and each plan must reference the
+    /// previous one.
     fn log(&mut self, plan: &Plan, digest: Digest) -> Result<(), String> {
         let seq = plan.seq.number();
         let Some(book) = self.books.get_mut(&plan.target) else {
@@ -365,7 +371,7 @@ impl Orders {
         Err(format!("plan {seq} of {} was logged {what}", plan.target))
     }
 
-    /// No head lets an agent apply a plan that lacks an approval.
+    /// Checks that the head does not let an agent apply a plan that lacks an approval.
     fn head(&self, head: &Head) -> Result<(), String> {
         for line in &head.targets {
             let Some(book) = self.books.get(&line.target) else { continue };
@@ -384,7 +390,7 @@ impl Orders {
             .ok_or_else(|| format!("a request was ordered that {name} did not sign: {digest:?}"))
     }
 
-    /// Whether a request may take effect now.
+    /// Returns whether a request should take effect now, or why it should be refused.
     fn judge(&self, by: u8, signed: &OperatorRequest) -> Verdict {
         let key = operator_key(by).public().id();
         let expired = self.now.is_some_and(|now| now > signed.expires_at);
@@ -447,7 +453,8 @@ impl Orders {
         }
     }
 
-    /// FOLD-S10: returns whether this may be an owner's resume of a target that backs off. How long that lasts is not modelled.
+    /// FOLD-S10: returns whether this may be an owner's request to resume a target that is in backoff. The
+    /// duration of the backoff is not modelled.
     fn may_end_backoff(&self, by: u8, request: &OperatorAction) -> bool {
         let OperatorAction::Resume { targets, seen } = request else { return false };
         let is_permitted = |book: &Book| {
@@ -460,7 +467,7 @@ impl Orders {
         }
     }
 
-    /// The question about this plan, if it is the newest and the answer is awaited.
+    /// Returns the approval state of this plan, if it is the target's newest plan and still awaits approval.
     fn open_question(&self, target: &TargetId, plan: Digest) -> Option<&Question> {
         let book = self.books.get(target)?;
         let is_newest = book.logged.get(&book.newest) == Some(&plan);
@@ -532,7 +539,8 @@ impl Orders {
         }
     }
 
-    /// Receipts count for logged plans, by keys that are bound, each key's with rising counters.
+    /// Checks and records a logged receipt. It must be for a logged plan and signed by a bound key, and each
+    /// key's counters must increase.
     fn receipt(&mut self, receipt: &Receipt, envelope: &[u8], turn: Turn) -> Result<(), String> {
         let refused = |what: &str| Err(format!("a receipt of {} was logged {what}", receipt.target));
         if !self.answered.contains(&Digest::of(envelope)) {
@@ -566,8 +574,8 @@ impl Orders {
 }
 
 impl Book {
-    /// Whose stops end when this operator resumes the target: its own, or all if it acts for the owner, but none that is
-    /// newer than what it has seen.
+    /// Returns the operators whose stops are lifted when operator `by` resumes the target. An operator lifts
+    /// its own stop, or all stops if it acts for the owner. Stops newer than those in `seen` remain.
     fn lifted_by(&self, by: u8, seen: &BTreeMap<KeyId, u64>) -> BTreeSet<KeyId> {
         let own = operator_key(by).public().id();
         let may_all = self.owner == acts_for(by);
@@ -585,14 +593,14 @@ impl Book {
     }
 }
 
-/// What is to become of a request.
+/// The expected outcome of an operator request.
 #[derive(Clone, Copy, Debug)]
 enum Verdict {
-    /// It takes effect.
+    /// The request takes effect.
     Accepted,
-    /// It has expired, or its counter did not rise.
+    /// The request has expired, or its counter did not increase.
     Stale,
-    /// Its counter is taken, and nothing else.
+    /// The request consumes its counter but has no other effect.
     NotPermitted,
 }
 

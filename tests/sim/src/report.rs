@@ -1,6 +1,6 @@
-//! What runs amount to: the outcome of one seed, and the sum over many.
+//! Simulation results: the outcome of one seed, and the totals over many seeds.
 //!
-//! It judges nothing. Invariant: a sum's figures are those of its runs.
+//! This module checks nothing. Invariant: each total is computed only from the runs that were added.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,12 +15,12 @@ use quorate_consensus::Rejected;
 use quorate_knowledge::evidence::EvidenceKind;
 use quorate_types::ReplicaIndex;
 
-/// The fewest commits with commands in an hour of virtual time that make a run worth its hours.
+/// The minimum number of non-empty commits per hour of virtual time for a run to count as busy.
 pub const BUSY_COMMITS_PER_HOUR: u64 = 500;
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// Why an honest replica did not take an adversary's words.
+/// The reason why an honest replica rejected an adversary's message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refused {
     /// Consensus refused a message.
@@ -29,21 +29,21 @@ pub enum Refused {
     Endorsement,
 }
 
-/// What became of one kind of adversary's messages at honest replicas.
+/// Counts of how honest replicas handled the messages of one kind of adversary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reached {
-    /// How many seeds had such an adversary.
+    /// The number of seeds that had this kind of adversary.
     pub seeds: u64,
-    /// Messages that a handler took.
+    /// The number of messages that a handler accepted.
     pub taken: u64,
-    /// Messages that a handler refused.
+    /// The number of messages that a handler refused.
     pub refused: u64,
-    /// Messages that did not decode.
+    /// The number of messages that could not be decoded.
     pub undecodable: u64,
 }
 
 impl Reached {
-    /// Counts a message by what it met.
+    /// Counts one message by its result. `None` means that it could not be decoded.
     pub const fn count(&mut self, answer: Option<Result<(), Refused>>) {
         match answer {
             Some(Ok(())) => self.taken += 1,
@@ -65,60 +65,63 @@ impl Reached {
 pub struct Outcome {
     /// The seed.
     pub seed: u64,
-    /// How much virtual time passed, in milliseconds.
+    /// The elapsed virtual time, in milliseconds.
     pub virtual_ms: u64,
-    /// How many heights were committed.
+    /// The number of committed heights.
     pub commits: u64,
-    /// How many of them have commands.
+    /// The number of committed blocks that contain commands.
     pub busy_commits: u64,
-    /// How soon after the healing the first block was committed by somebody.
+    /// The time from the end of all faults to the first commit at any replica.
     pub recovered: Option<Bounds>,
-    /// In which view each replica had signed last when all were healed, by place; zero for adversaries.
+    /// The view in which each replica had last signed when all faults ended, by replica index. It is zero for
+    /// adversaries.
     pub signed_views: Vec<u64>,
-    /// What became of the messages.
+    /// Counts of the messages that were sent, lost, duplicated or delayed.
     pub traffic: Traffic,
-    /// What operators and agents achieved.
+    /// Counts of accepted and refused operator requests, plans and receipts.
     pub orders: Counts,
-    /// How many faults of each name there were, adversaries aside.
+    /// The number of injected faults by name, excluding adversaries.
     pub faults: BTreeMap<&'static str, u64>,
-    /// What became of the adversaries' messages.
+    /// Counts of accepted and refused messages, by kind of adversary.
     pub reached: BTreeMap<AdversaryKind, Reached>,
-    /// How long after healing the last command was committed everywhere, in milliseconds.
+    /// The time from the end of all faults until every replica had committed the last command, in
+    /// milliseconds.
     pub settled_after_ms: Option<u64>,
     /// The digest of all events.
     pub trace: u64,
-    /// What consensus saw of replicas that broke a rule.
+    /// The misbehaviour that consensus detected, by replica and kind of evidence.
     pub witnessed: BTreeSet<(ReplicaIndex, EvidenceKind)>,
-    /// What was ordered and logged of it, and of what control cycles saw.
+    /// The misbehaviour for which evidence was logged, whether consensus or a control cycle detected it.
     pub proven: BTreeSet<(ReplicaIndex, EvidenceKind)>,
-    /// What was held of replicas, and when.
+    /// The history of the cluster's verdicts on each replica's conduct.
     pub chronicle: Chronicle,
-    /// The first broken invariant.
+    /// The first invariant violation, if any.
     pub violation: Option<Violation>,
 }
 
-/// The sum over many seeds. It prints itself as the last line of a run.
+/// The totals over many seeds. Its `Display` output is the last line of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// How many seeds.
+    /// The number of seeds.
     pub seeds: u64,
-    /// How much virtual time passed, in milliseconds.
+    /// The elapsed virtual time, in milliseconds.
     pub virtual_ms: u64,
-    /// How many heights were committed.
+    /// The number of committed heights.
     pub commits: u64,
-    /// How many of them have commands.
+    /// The number of committed blocks that contain commands.
     pub busy_commits: u64,
-    /// What became of the messages.
+    /// Counts of the messages that were sent, lost, duplicated or delayed.
     pub traffic: Traffic,
-    /// What operators and agents achieved.
+    /// Counts of accepted and refused operator requests, plans and receipts.
     pub orders: Counts,
-    /// How many faults of each name there were.
+    /// The number of injected faults, by name.
     pub faults: BTreeMap<&'static str, u64>,
-    /// What became of the adversaries' messages.
+    /// Counts of accepted and refused messages, by kind of adversary.
     pub reached: BTreeMap<AdversaryKind, Reached>,
-    /// How many seeds broke an invariant.
+    /// The number of seeds that violated an invariant.
     pub violations: u64,
-    /// The longest time from healing to the last commit, in milliseconds, and its seed.
+    /// The longest time from the end of all faults to the last commit, in milliseconds, and the seed of that
+    /// run.
     pub slowest: (u64, u64),
 }
 
@@ -143,7 +146,7 @@ impl Report {
 }
 
 impl Report {
-    /// Commits with commands in an hour of virtual time.
+    /// Returns the number of non-empty commits per hour of virtual time.
     #[must_use]
     pub const fn busy_commits_per_hour(&self) -> u64 {
         match (self.busy_commits * HOUR_MS).checked_div(self.virtual_ms) {
@@ -152,13 +155,15 @@ impl Report {
         }
     }
 
-    /// Whether enough happened in the hours: idle time does not count.
+    /// Returns whether the runs had enough non-empty commits per hour, so that idle time does not count as
+    /// test coverage.
     #[must_use]
     pub const fn is_busy(&self) -> bool {
         self.busy_commits_per_hour() >= BUSY_COMMITS_PER_HOUR
     }
 
-    /// The counts of each fault, of what became of messages, and of each adversary's messages, a line each.
+    /// Formats the counts of faults, adversary messages, network messages and control commands as lines of
+    /// text.
     #[must_use]
     pub fn details(&self) -> String {
         let faults = self.faults.iter().map(|(name, count)| format!("  {name}: {count}\n"));

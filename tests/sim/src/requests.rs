@@ -1,7 +1,8 @@
-//! What people and agents hand in: operators' stops, resumes and key bindings, and agents' receipts for logged plans.
+//! Generates the commands that operators and agents submit: stops, resumes, key bindings, and receipts for
+//! logged plans.
 //!
-//! It judges nothing. Invariant: each operator and each agent signs with rising counters, and all that it signed can be
-//! handed in again, at any replica, at any later time.
+//! This module checks nothing. Invariant: each operator and each agent signs with increasing counters, and
+//! anything that it signed can be replayed at any replica at any later time.
 
 use std::collections::BTreeMap;
 
@@ -24,63 +25,64 @@ use quorate_types::{
     Committee, Digest, Envelope, KeyId, Millis, ReplicaIndex, SecretKey, TargetId, UnixMillis, pae,
 };
 
-/// How many operators there are; the last two act for one owner.
+/// The number of operators. The last two act for the same owner.
 pub const OPERATORS: u8 = 3;
 
-/// Operators of so many owners must sign a change of policies: all that there are.
+/// The number of owners whose operators must sign a policy change. Here that is every owner.
 pub const OWNERS_NEEDED: usize = 2;
 
-/// How many keys an agent may use for one target, the first one from the genesis.
+/// The number of keys that an agent may use for one target. The first key is defined in the genesis.
 const AGENT_KEYS: u8 = 4;
 
-/// Somebody hands something in.
+/// A submission of an operator request, or a replay, at a scheduled time.
 #[derive(Clone, Debug)]
 pub struct Errand {
-    /// When, in milliseconds.
+    /// The time of the submission, in milliseconds.
     pub at_ms: u64,
-    /// At which replicas: the same bytes at each.
+    /// The replicas that receive the submission. All receive the same bytes.
     pub at: Vec<ReplicaIndex>,
-    /// What.
+    /// The request or replay to submit.
     pub what: Asked,
 }
 
-/// What is handed in.
+/// The content of a scheduled submission: a new operator request or a replay.
 #[derive(Clone, Debug)]
 pub enum Asked {
-    /// An operator signs a request that expires after so long.
+    /// A new request that an operator signs.
     Request {
-        /// Which operator.
+        /// The index of the signing operator.
         by: u8,
-        /// What it asks for.
+        /// The requested action.
         request: OperatorAction,
-        /// For how long it may be ordered.
+        /// The time until the request expires.
         lasts: Millis,
-        /// Whose stops it has not seen when it resumes something.
+        /// The operator whose stops the signer has not seen, if the request is a resume.
         overlooks: Option<u8>,
     },
-    /// One of the requests and receipts so far again: its number among them, counted round.
+    /// A replay of an earlier request or receipt. The value is its index, modulo the number signed so far.
     Again(u64),
 }
 
-/// The key of an operator.
+/// Returns the key of the operator with this index.
 #[must_use]
 pub fn operator_key(place: u8) -> SecretKey {
     SecretKey::from_seed(&[200 + place; 32])
 }
 
-/// For which owner an operator acts.
+/// Returns the owner for which an operator acts.
 #[must_use]
 pub fn acts_for(place: u8) -> String {
     owner(usize::from(place.min(1)))
 }
 
-/// The name of an operator.
+/// Returns the name of the operator with this index.
 #[must_use]
 pub fn operator_name(place: u8) -> String {
     format!("operator-{place}")
 }
 
-/// Points that no key may be: of order 1, 4 and 8, and second encodings of the first two.
+/// Curve points that are invalid as keys: points of order 1, 4 and 8, and non-canonical encodings of the
+/// first two.
 pub const BAD_KEYS: [&str; 5] = [
     "0100000000000000000000000000000000000000000000000000000000000000",
     "0000000000000000000000000000000000000000000000000000000000000000",
@@ -89,19 +91,19 @@ pub const BAD_KEYS: [&str; 5] = [
     "edffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f",
 ];
 
-/// One of the keys that no replica may admit.
+/// Returns a random key that every replica must reject.
 #[must_use]
 pub fn bad_key(stream: &mut Stream) -> Digest {
     BAD_KEYS[stream.index(BAD_KEYS.len())].parse().expect("it is hexadecimal")
 }
 
-/// Whether the key is one that may be bound.
+/// Returns whether the key may be bound to a target.
 #[must_use]
 pub fn is_admissible(key: Digest) -> bool {
     BAD_KEYS.iter().all(|bad| bad.parse() != Ok(key))
 }
 
-/// Operators of both owners sign a motion at this time.
+/// Schedules the requests with which operators of both owners sign a motion at `at_ms`.
 #[must_use]
 pub fn carry(motion: &Motion, at_ms: u64, everybody: &[ReplicaIndex]) -> [Errand; 2] {
     [0, 1].map(|by| {
@@ -111,7 +113,8 @@ pub fn carry(motion: &Motion, at_ms: u64, everybody: &[ReplicaIndex]) -> [Errand
     })
 }
 
-/// They turn responses on at once, with quarantines so short that they end within a run.
+/// Schedules a motion that enables conduct responses at the start, with quarantines short enough to end
+/// within a run.
 #[must_use]
 pub fn turn_responses_on(everybody: &[ReplicaIndex]) -> [Errand; 2] {
     let settings = ConductSettings {
@@ -122,7 +125,7 @@ pub fn turn_responses_on(everybody: &[ReplicaIndex]) -> [Errand; 2] {
     carry(&Motion::Settings { settings }, 0, everybody)
 }
 
-/// The operators of the simulated root.
+/// Returns the operators of the simulated root.
 #[must_use]
 pub fn operators() -> Operators {
     let operator = |place| Operator {
@@ -133,23 +136,23 @@ pub fn operators() -> Operators {
     Operators::new((0..OPERATORS).map(operator), &[], OWNERS_NEEDED)
 }
 
-/// A key of the agent of a target; the first one stands in the genesis.
+/// Returns one of the keys of a target's agent. Key 0 is defined in the genesis.
 #[must_use]
 pub fn agent_key(target: usize, number: u8) -> SecretKey {
     let target = u8::try_from(target).expect("there are few targets");
     SecretKey::from_seed(&[220 + target * AGENT_KEYS + number; 32])
 }
 
-/// The target at this place of the genesis.
+/// Returns the ID of the target with this index in the genesis.
 ///
 /// # Panics
-/// When there is none.
+/// Panics if the index is out of range.
 #[must_use]
 pub fn target(place: usize) -> TargetId {
     TargetId::new(TARGETS[place]).expect("a valid name")
 }
 
-/// What operators hand in over a run, in the order of time.
+/// Generates the operator requests of a run, in time order.
 #[must_use]
 pub fn draw(seed: u64, heal_ms: u64, window: Millis, everybody: &[ReplicaIndex]) -> Vec<Errand> {
     let mut stream = Stream::new(seed, Cause::Requests, 0);
@@ -167,7 +170,7 @@ pub fn draw(seed: u64, heal_ms: u64, window: Millis, everybody: &[ReplicaIndex])
     errands.extend(changes_of_policies(seed, heal_ms, window, everybody));
     errands.extend(short_stops(seed, heal_ms, window, everybody));
     errands.sort_by_key(|errand| errand.at_ms);
-    // Most runs end with what is stopped resumed, so that plans must come again.
+    // Most runs end by resuming all stopped targets, so that new plans must follow.
     if stream.chance(700) {
         for by in 0..2 {
             let request = OperatorAction::Resume { targets: Selection::All(All::All), seen: BTreeMap::new() };
@@ -178,7 +181,8 @@ pub fn draw(seed: u64, heal_ms: u64, window: Millis, everybody: &[ReplicaIndex])
     errands
 }
 
-/// Operators want other policies; mostly another one wants the same a while later, sometimes one withdraws.
+/// Generates policy change requests. Usually another operator signs the same change a little later, and
+/// sometimes one withdraws.
 fn changes_of_policies(seed: u64, heal_ms: u64, window: Millis, everybody: &[ReplicaIndex]) -> Vec<Errand> {
     let mut stream = Stream::new(seed, Cause::Requests, 2);
     let mut errands = Vec::new();
@@ -208,7 +212,7 @@ fn changes_of_policies(seed: u64, heal_ms: u64, window: Millis, everybody: &[Rep
     errands
 }
 
-/// An operator stops everything for a moment, just when the plans of a window may be under way.
+/// Generates brief stops of all targets, timed for when a window's plans may be in flight.
 fn short_stops(seed: u64, heal_ms: u64, window: Millis, everybody: &[ReplicaIndex]) -> Vec<Errand> {
     let mut stream = Stream::new(seed, Cause::Requests, 3);
     let window_ms = window.as_millis();
@@ -228,7 +232,7 @@ fn short_stops(seed: u64, heal_ms: u64, window: Millis, everybody: &[ReplicaInde
     errands
 }
 
-/// One to three replicas.
+/// Picks one to three random replicas.
 fn places(stream: &mut Stream, everybody: &[ReplicaIndex]) -> Vec<ReplicaIndex> {
     (0..stream.between(1, 3)).map(|_| everybody[stream.index(everybody.len())]).collect()
 }
@@ -253,7 +257,7 @@ fn asked(stream: &mut Stream) -> Asked {
             OperatorAction::BindAgent { target: target(place), ed25519, replaces }
         }
         9 => OperatorAction::UnbindAgent { target: target(place), keyid: key(number).id() },
-        // Which plan is found out when it is signed.
+        // The plan's digest is filled in when the request is signed.
         10..=12 => OperatorAction::Approve { target: target(place), plan: Digest::ZERO },
         _ => OperatorAction::Reject { target: target(place), plan: Digest::ZERO },
     };
@@ -263,30 +267,30 @@ fn asked(stream: &mut Stream) -> Asked {
     Asked::Request { by: operator(stream), request, lasts, overlooks }
 }
 
-/// A receipt on its way.
+/// A signed receipt that is waiting to be submitted.
 #[derive(Clone, Debug)]
 pub struct SentReceipt {
-    /// After how many milliseconds it is handed in.
+    /// The delay before the receipt is submitted, in milliseconds.
     pub after_ms: u64,
-    /// At which replicas.
+    /// The replicas that receive the receipt.
     pub at: Vec<ReplicaIndex>,
     /// The signed envelope.
     pub envelope: Vec<u8>,
-    /// The command that carries it.
+    /// The command that carries the receipt.
     pub command: Command,
 }
 
-/// The desk at which operators and agents sign.
+/// The signer of all simulated operator requests and agent receipts. It keeps them for replays.
 #[derive(Debug)]
 pub struct Desk {
     stream: Stream,
     counters: BTreeMap<Digest, u64>,
-    /// All that was signed, in order.
+    /// All commands signed so far, in order.
     signed: Vec<Command>,
 }
 
 impl Desk {
-    /// Nobody has signed anything yet.
+    /// Creates a signer that has signed nothing yet.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self { stream: Stream::new(seed, Cause::Requests, 1), counters: BTreeMap::new(), signed: Vec::new() }
@@ -298,8 +302,8 @@ impl Desk {
         *counter
     }
 
-    /// An operator signs a request; a resume with the stops that it has seen, a change with the policies in force, a word on a
-    /// plan with the newest one.
+    /// Signs a request as operator `by`. First fills in the stops seen for a resume, the policies in force
+    /// for a policy change, and the newest plan for an approval or rejection.
     pub fn request(
         &mut self,
         committee: &Committee,
@@ -329,14 +333,16 @@ impl Desk {
         (request, self.keep(ControlCommand::OperatorRequest { envelope }.encode()))
     }
 
-    /// The command with this number, counted round; `None` before there is any.
+    /// Returns the earlier command with this index, modulo the number of commands. Returns `None` if nothing
+    /// was signed yet.
     #[must_use]
     pub fn again(&self, number: u64) -> Option<Command> {
         let most = u64::try_from(self.signed.len()).ok().filter(|most| *most > 0)?;
         self.signed.get(usize::try_from(number % most).ok()?).cloned()
     }
 
-    /// What an agent answers to a logged plan; sometimes nothing.
+    /// Signs an agent's receipt for a logged plan. Sometimes returns `None`, to simulate an agent that does
+    /// not respond.
     pub fn receipt(
         &mut self,
         place: usize,
@@ -348,7 +354,7 @@ impl Desk {
         if self.stream.chance(200) {
             return None;
         }
-        // Mostly the key of the genesis, sometimes one that may be bound or not.
+        // Usually use the genesis key, and sometimes a key that may not be bound.
         let number = if self.stream.chance(700) { 0 } else { self.stream.below(AGENT_KEYS.into()) };
         let key = agent_key(place, u8::try_from(number).expect("there are few"));
         let (outcome, after) = match self.stream.below(6) {

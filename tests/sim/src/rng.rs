@@ -1,45 +1,47 @@
-//! Randomness from the seed: one stream per cause, so that a change in one kind of fault moves no other.
+//! Deterministic random numbers derived from the seed. Each purpose has a separate stream, so a change to one
+//! kind of fault does not affect the others.
 //!
-//! It is not cryptography and reads no entropy. Invariant: equal seed and cause give the equal stream on every
-//! machine. The generator is xoshiro256** by Blackman and Vigna, seeded by splitmix64.
+//! The generator is not cryptographic and reads no entropy. Invariant: the same seed and purpose give the
+//! same stream on every machine. The generator is xoshiro256** by Blackman and Vigna, seeded by splitmix64.
 
-/// What a stream decides. Each has a stream of its own.
+/// The purpose of a random stream. Each purpose has a separate stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Cause {
     /// Committee, length and intensity of the run.
     Scenario = 1,
-    /// Which message is lost, late, doubled or held back.
+    /// The loss, delay, duplication and reordering of messages.
     Network = 2,
-    /// What a crash leaves of unsynced bytes.
+    /// The unsynced bytes that survive a crash.
     Disk = 3,
-    /// Which replica crashes when, and how long it stays away.
+    /// The times of replica crashes, and how long each replica stays down.
     Crash = 4,
-    /// How replicas' clocks run.
+    /// The offset and drift of the replicas' clocks.
     Clock = 5,
-    /// Who submits what when.
+    /// The commands that clients submit, and their times.
     Workload = 6,
-    /// What adversaries do.
+    /// The actions of adversaries.
     Adversary = 7,
-    /// Which disks fail or are damaged, and when.
+    /// Disk failures and disk corruption.
     Damage = 8,
-    /// Which links and replicas are slow, and which clocks leap.
+    /// Slow links, slow replicas and clock jumps.
     Slowness = 9,
-    /// What monitors see, and miss.
+    /// The telemetry that monitors receive or miss.
     Telemetry = 10,
-    /// Which links are cut, and when.
+    /// Cut links and partitions.
     Links = 11,
-    /// How bad the links are.
+    /// The network's loss rate and delay distribution.
     Weather = 12,
-    /// Who is Byzantine, how, and with which side of a twin each replica talks.
+    /// The choice of Byzantine replicas and their behaviour, and of the twin instance that each replica is
+    /// connected to.
     Casting = 13,
-    /// What operators ask for, and what agents answer.
+    /// Operator requests and agent receipts.
     Requests = 14,
-    /// Who joins late, and how often checkpoints are made.
+    /// The replica that joins late, and the checkpoint interval.
     Join = 15,
-    /// By which protocol the committee agrees.
+    /// The choice of consensus protocol.
     Protocol = 16,
-    /// What adversaries do to batches.
+    /// The attacks of adversaries on batches.
     Batches = 17,
     /// The scenario of a whole-loop run, and its engines' jobs.
     WholeLoop = 18,
@@ -52,7 +54,7 @@ pub enum Cause {
 pub struct Stream([u64; 4]);
 
 impl Stream {
-    /// The stream of one cause, and of one place where each replica has its own.
+    /// Creates the stream for a seed and a purpose. `place` selects a substream, for example one per replica.
     #[must_use]
     pub const fn new(seed: u64, cause: Cause, place: u64) -> Self {
         let mut state = mixed(mixed(mixed(seed) ^ cause as u64) ^ place);
@@ -66,7 +68,7 @@ impl Stream {
         Self(words)
     }
 
-    /// The next 64 bits.
+    /// Returns the next 64 random bits.
     pub const fn next(&mut self) -> u64 {
         let s = &mut self.0;
         let result = s[1].wrapping_mul(5).rotate_left(7).wrapping_mul(9);
@@ -80,28 +82,29 @@ impl Stream {
         result
     }
 
-    /// A number below `end`, which is not zero. The bias of the remainder is below 2^-40 for what is asked.
+    /// Returns a number below `end`, which must not be zero. The modulo bias is below 2^-40 for the ranges
+    /// used here.
     pub const fn below(&mut self, end: u64) -> u64 {
         self.next() % end
     }
 
-    /// A number from `first` to `last`, both included.
+    /// Returns a number from `first` to `last`, inclusive.
     pub const fn between(&mut self, first: u64, last: u64) -> u64 {
         first + self.below(last - first + 1)
     }
 
-    /// Yes, so many times in a thousand.
+    /// Returns `true` with a probability of `per_mille` in 1000.
     pub const fn chance(&mut self, per_mille: u64) -> bool {
         self.below(1000) < per_mille
     }
 
-    /// An index into a list of this length, which is not zero.
+    /// Returns a random index into a list of this length, which must not be zero.
     pub fn index(&mut self, length: usize) -> usize {
         usize::try_from(self.below(length as u64)).expect("it is below a length")
     }
 }
 
-/// The finalizer of splitmix64: every input bit moves every output bit.
+/// Applies the splitmix64 finalizer, in which every input bit affects every output bit.
 pub(crate) const fn mixed(mut word: u64) -> u64 {
     word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

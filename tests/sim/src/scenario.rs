@@ -1,7 +1,8 @@
-//! The scenario of a seed: the committee, its adversaries, the faults and the submissions, all drawn before the
-//! run begins.
+//! The scenario of a seed: the committee, its adversaries, the faults and the submissions. All are generated
+//! before the run starts.
 //!
-//! It carries nothing out. Invariant: at most f replicas are adversaries, unless a test says otherwise.
+//! This module only describes a run and executes nothing. Invariant: at most f replicas are adversaries,
+//! unless a test overrides that.
 
 mod draw;
 
@@ -18,114 +19,115 @@ use crate::{
 };
 use quorate_types::{Protocol, ReplicaIndex};
 
-/// Something that goes wrong, or right again.
+/// A fault to inject, or a step that prepares one.
 #[derive(Clone, Debug)]
 pub enum Fault {
-    /// One direction of a link is cut for so long.
+    /// One direction of a link is cut temporarily.
     Cut {
-        /// From whom.
+        /// The sending replica.
         from: ReplicaIndex,
-        /// To whom.
+        /// The receiving replica.
         to: ReplicaIndex,
-        /// For how many milliseconds.
+        /// The duration of the cut, in milliseconds.
         for_ms: u64,
     },
-    /// All links between these and the others are cut, both ways, for so long.
+    /// All links between a group of replicas and the rest are cut temporarily, in both directions.
     Partition {
-        /// The one part.
+        /// The replicas on one side of the partition.
         part: Vec<ReplicaIndex>,
-        /// For how many milliseconds.
+        /// The duration of the partition, in milliseconds.
         for_ms: u64,
     },
-    /// A replica ends after so many more outputs and stays away for so long.
+    /// A replica crashes after `after_outputs` more outputs, and stays down for `away_ms`.
     Crash {
-        /// Which.
+        /// The replica that crashes.
         replica: ReplicaIndex,
-        /// How many outputs it still carries out.
+        /// The number of outputs that the replica still executes before it crashes.
         after_outputs: u64,
-        /// How it ends.
+        /// The kind of crash.
         crash: Crash,
-        /// For how many milliseconds it stays away.
+        /// The replica's downtime, in milliseconds.
         away_ms: u64,
     },
-    /// One direction of a link lets nothing through for so long; then all that waited arrives.
+    /// One direction of a link stalls temporarily, and then delivers all queued messages.
     Clog {
-        /// From whom.
+        /// The sending replica.
         from: ReplicaIndex,
-        /// To whom.
+        /// The receiving replica.
         to: ReplicaIndex,
-        /// For how many milliseconds.
+        /// The duration of the stall, in milliseconds.
         for_ms: u64,
     },
-    /// A replica's messages are late, both ways, for so long.
+    /// Messages to and from a replica are delayed temporarily.
     Slow {
-        /// Which.
+        /// The slow replica.
         replica: ReplicaIndex,
-        /// By how many milliseconds at most.
+        /// The maximum extra delay, in milliseconds.
         by_ms: u64,
-        /// For how many milliseconds.
+        /// The duration of the fault, in milliseconds.
         for_ms: u64,
     },
-    /// Until all faults are over, no link carries a larger message.
+    /// All links drop messages above a size limit until all faults end.
     Narrow {
-        /// The largest that arrives.
+        /// The size of the largest message that is delivered, in bytes.
         most_bytes: usize,
     },
-    /// A replica's clock leaps ahead, as after a suspended machine.
+    /// A replica's clock jumps forward, as it does after a machine was suspended.
     Leap {
-        /// Which.
+        /// The replica whose clock jumps.
         replica: ReplicaIndex,
-        /// By how many milliseconds.
+        /// The size of the jump, in milliseconds.
         by_ms: u64,
     },
-    /// A replica's wall clock is set to a wrong time and stays so: its reports count as those of one of the f.
+    /// A replica's wall clock is permanently set to a wrong time. For reports, it counts as one of the f
+    /// faulty replicas.
     SetClock {
-        /// Which.
+        /// The replica whose wall clock is set.
         replica: ReplicaIndex,
-        /// How far from the true time, in milliseconds.
+        /// The offset from the true time, in milliseconds.
         skew_ms: i64,
     },
-    /// The next sync of a replica's disk fails; those after it succeed.
+    /// The next sync of a replica's disk fails. Later syncs succeed.
     SyncFails {
-        /// Which.
+        /// The replica whose sync fails.
         replica: ReplicaIndex,
     },
-    /// A replica's disk is full for so long.
+    /// A replica's disk is temporarily full.
     Full {
-        /// Which.
+        /// The replica whose disk is full.
         replica: ReplicaIndex,
-        /// For how many milliseconds.
+        /// The duration of the fault, in milliseconds.
         for_ms: u64,
     },
-    /// A replica loses its power, and its disk is damaged: it counts as one of the f.
+    /// A replica loses power and its disk is damaged. It counts as one of the f faulty replicas.
     Damage {
-        /// Which.
+        /// The replica whose disk is damaged.
         replica: ReplicaIndex,
-        /// How.
+        /// The kind of damage.
         damage: Damage,
-        /// For how many milliseconds it stays away.
+        /// The replica's downtime, in milliseconds.
         away_ms: u64,
     },
-    /// A copy is made of what is durable on a replica's disk.
+    /// The durable contents of a replica's disk are copied, so that the disk can later revert to them.
     Copy {
-        /// Which.
+        /// The replica whose disk is copied.
         replica: ReplicaIndex,
     },
 }
 
-/// How a disk is damaged.
+/// A kind of disk damage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Damage {
     /// One bit flips.
     Rot,
-    /// It goes back to an earlier copy.
+    /// The disk reverts to an earlier copy.
     OlderCopy,
-    /// It never comes back, and its replica neither.
+    /// The disk is lost permanently, and its replica never restarts.
     Gone,
 }
 
 impl Fault {
-    /// Its name in a report.
+    /// Returns the fault's name for the simulation report.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
@@ -147,23 +149,24 @@ impl Fault {
     }
 }
 
-/// What adversaries do to batches, beside all that their kind does.
+/// An attack on batches that adversaries run in addition to their usual behaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BatchTrick {
-    /// They send theirs to half of the replicas.
+    /// Adversaries send their batches to only half of the replicas.
     Withholds,
-    /// They send theirs in two forms.
+    /// Adversaries send two different versions of their batches.
     TwoForms,
-    /// Their outlines name other commands than they signed for.
+    /// The adversaries' block outlines reference commands other than those that they signed.
     OtherCommands,
-    /// Their batches and outlines are too large.
+    /// The adversaries' batches and block outlines exceed the size limits.
     TooLarge,
-    /// Their outlines name a batch that nobody sent in this epoch, and they answer nobody who asks.
+    /// The adversaries' block outlines reference a batch that was never sent in this epoch, and they ignore
+    /// requests for it.
     NeverDelivers,
 }
 
 impl BatchTrick {
-    /// All of them.
+    /// All batch attacks.
     pub const ALL: [Self; 5] =
         [Self::Withholds, Self::TwoForms, Self::OtherCommands, Self::TooLarge, Self::NeverDelivers];
 }
@@ -171,56 +174,59 @@ impl BatchTrick {
 /// A client's command.
 #[derive(Clone, Debug)]
 pub struct Submission {
-    /// When, in milliseconds.
+    /// The time of the submission, in milliseconds.
     pub at_ms: u64,
-    /// At which replica.
+    /// The replica that receives the command.
     pub at: ReplicaIndex,
-    /// The command's shared part.
+    /// The command's body, which several commands may share.
     pub body: Vec<u8>,
 }
 
-/// All that a run needs.
+/// The complete description of one simulation run.
 #[derive(Clone, Debug)]
 pub struct Scenario {
     /// The seed.
     pub seed: u64,
-    /// n.
+    /// The number of replicas, n.
     pub replicas: usize,
-    /// How they agree.
+    /// The consensus protocol.
     pub protocol: Protocol,
-    /// Who is Byzantine, and how.
+    /// The Byzantine replicas and their behaviour.
     pub adversaries: Vec<(ReplicaIndex, AdversaryKind)>,
-    /// Whether they report what others do, so that only their own trick gives them away.
+    /// Whether adversaries submit the same reports as honest replicas, so that only their specific attack
+    /// exposes them.
     pub adversaries_report: bool,
-    /// Whether proposals name batches, and what adversaries do to those.
+    /// The attack that adversaries run on batches, or `None` if proposals do not reference batches.
     pub batches: Option<BatchTrick>,
-    /// Whose disk will be damaged. With the adversaries they are at most f.
+    /// The replicas whose disks will be damaged. Together with the adversaries they number at most f.
     pub damaged: Vec<(ReplicaIndex, Damage)>,
-    /// With which side of twins each replica talks, by place, from when on; none for adversaries.
+    /// The schedule of which twin instance each replica is connected to, by replica index. Adversaries have
+    /// no entry.
     pub sides: Sides,
-    /// Which fault is planted in whom.
+    /// The deliberate bugs to inject, each with its replica.
     pub plants: Vec<(ReplicaIndex, Plant)>,
-    /// When all faults are over, in milliseconds.
+    /// The time at which all faults end, in milliseconds.
     pub heal_ms: u64,
-    /// The links until then.
+    /// The network conditions until `heal_ms`.
     pub weather: Weather,
-    /// What happens when.
+    /// The faults to inject, each with its time in milliseconds.
     pub faults: Vec<(u64, Fault)>,
     /// The clients' commands.
     pub submissions: Vec<Submission>,
-    /// What operators ask for; nothing where replicas run consensus alone.
+    /// The scheduled operator requests. Empty if the replicas run only consensus.
     pub errands: Vec<Errand>,
-    /// The clocks, by place.
+    /// The replicas' clocks, by replica index.
     pub clocks: Vec<Clock>,
     /// The journals' segment size in bytes.
     pub segment_bytes: u64,
-    /// A checkpoint is made at each height that this divides; zero: none is made.
+    /// The number of heights between checkpoints. Zero disables checkpoints.
     pub checkpoint_interval: u64,
-    /// Who starts late, with an empty disk, and when, in milliseconds.
+    /// The replica that starts late with an empty disk, and its start time in milliseconds.
     pub joins: Option<(ReplicaIndex, u64)>,
-    /// What the monitors see; without it replicas run consensus alone, and the cluster has idle phases.
+    /// The telemetry that the monitors receive. If `None`, the replicas run only consensus and the cluster
+    /// has idle phases.
     pub telemetry: Option<Arc<Telemetry>>,
-    /// What it is built to stress, if it is not random.
+    /// The kind of stress test, or `None` for a random scenario.
     pub stress: Option<Stress>,
 }
 
@@ -231,25 +237,25 @@ impl Scenario {
         self.stress.is_some() || !self.seed.is_multiple_of(5)
     }
 
-    /// Whether a replica keeps to the rules.
+    /// Returns whether a replica follows the protocol.
     #[must_use]
     pub fn is_honest(&self, replica: ReplicaIndex) -> bool {
         self.kind_of(replica).is_none()
     }
 
-    /// Whether a replica keeps to the rules and its disk keeps what it synced.
+    /// Returns whether a replica follows the protocol and its disk never loses synced data.
     #[must_use]
     pub fn is_sound(&self, replica: ReplicaIndex) -> bool {
         self.is_honest(replica) && self.damaged.iter().all(|(damaged, _)| *damaged != replica)
     }
 
-    /// When a replica is started for the first time, in milliseconds.
+    /// Returns the time at which a replica first starts, in milliseconds.
     #[must_use]
     pub fn first_start_ms(&self, replica: ReplicaIndex) -> u64 {
         self.joins.filter(|(joins, _)| *joins == replica).map_or(0, |(_, at_ms)| at_ms)
     }
 
-    /// How a replica is Byzantine, if it is.
+    /// Returns a replica's Byzantine behaviour, or `None` if it is honest.
     #[must_use]
     pub fn kind_of(&self, replica: ReplicaIndex) -> Option<AdversaryKind> {
         self.adversaries.iter().find(|(adversary, _)| *adversary == replica).map(|(_, kind)| *kind)

@@ -1,7 +1,8 @@
-//! The signed bytes of consensus, restated from `docs/formats.md` and the rules: adversaries sign with them and
-//! the invariants check with them.
+//! The byte strings that consensus signs, reimplemented from `docs/formats.md` and the rules. Adversaries use
+//! them to sign, and the invariant checks use them to verify.
 //!
-//! It shares no code with the replica's signing. Invariant: the bytes are those that honest replicas sign.
+//! This module shares no code with the replica's signing. Invariant: the bytes equal those that honest
+//! replicas sign.
 
 use borsh::BorshSerialize;
 use quorate_consensus::{
@@ -21,23 +22,23 @@ const VIEW_CHANGE: u8 = 10;
 const NEW_VIEW: u8 = 11;
 const NO_PROTOCOL: u8 = 0;
 
-/// Where in the signed bytes the kind stands.
+/// The offset of the message kind in the signed bytes.
 pub const KIND_AT: usize = PREFIX.len();
-/// Where the cluster begins.
+/// The offset of the cluster ID in the signed bytes.
 pub const CLUSTER_AT: usize = KIND_AT + 1;
-/// Where the epoch begins.
+/// The offset of the epoch in the signed bytes.
 pub const EPOCH_AT: usize = CLUSTER_AT + 32;
-/// Where the protocol stands.
+/// The offset of the protocol in the signed bytes.
 pub const PROTOCOL_AT: usize = EPOCH_AT + 8;
 
-/// What a vote signs that certifies a block: in PBFT a commit.
+/// Returns the signed bytes of a vote that certifies a block. In PBFT that is the commit vote.
 #[must_use]
 pub fn vote(committee: &Committee, view: View, height: Height, block: BlockId) -> Vec<u8> {
     let kind = if committee.protocol() == Protocol::Pbft { COMMIT } else { VOTE };
     vote_of(committee, kind, view, height, block)
 }
 
-/// What a prepare signs.
+/// Returns the signed bytes of a PBFT prepare.
 #[must_use]
 pub fn prepare(committee: &Committee, view: View, height: Height, block: BlockId) -> Vec<u8> {
     vote_of(committee, PREPARE, view, height, block)
@@ -51,7 +52,7 @@ fn vote_of(committee: &Committee, kind: u8, view: View, height: Height, block: B
     signed(committee, kind, protocol(committee), &body)
 }
 
-/// What a proposal signs: view, block, and the digest of its certificates.
+/// Returns the signed bytes of a proposal: the view, the block ID and the digest of its certificates.
 #[must_use]
 pub fn proposal(
     committee: &Committee,
@@ -68,7 +69,7 @@ pub fn proposal(
     signed(committee, PROPOSAL, protocol(committee), &body)
 }
 
-/// What an endorsement pledges.
+/// Returns the signed bytes of an endorsement: its subject and digest.
 #[must_use]
 pub fn pledge(committee: &Committee, subject: &Subject, digest: Digest) -> Vec<u8> {
     let mut body = borsh::to_vec(subject).expect("writing to memory does not fail");
@@ -76,7 +77,8 @@ pub fn pledge(committee: &Committee, subject: &Subject, digest: Digest) -> Vec<u
     signed(committee, ENDORSEMENT, NO_PROTOCOL, &body)
 }
 
-/// What a view change signs: the view, and the digest of what it knows.
+/// Returns the signed bytes of a view change: the view and the digest of its decided and prepared
+/// certificates.
 #[must_use]
 pub fn view_change(
     committee: &Committee,
@@ -87,7 +89,7 @@ pub fn view_change(
     signed(committee, VIEW_CHANGE, protocol(committee), &about_view(view, &(decided, prepared)))
 }
 
-/// What a new view signs: the view, and the digest of its view changes.
+/// Returns the signed bytes of a new-view message: the view and the digest of its view changes.
 #[must_use]
 pub fn new_view(committee: &Committee, view: View, changes: &[ViewChange]) -> Vec<u8> {
     signed(committee, NEW_VIEW, protocol(committee), &about_view(view, &changes))
@@ -98,7 +100,7 @@ fn about_view(view: View, rest: &impl BorshSerialize) -> Vec<u8> {
     [view.number().to_le_bytes().as_slice(), Digest::of(&rest).as_bytes()].concat()
 }
 
-/// What a timeout signs.
+/// Returns the signed bytes of a timeout.
 #[must_use]
 pub fn timeout(committee: &Committee, view: View, high_qc_view: View) -> Vec<u8> {
     let mut body = Vec::with_capacity(16);
@@ -107,7 +109,7 @@ pub fn timeout(committee: &Committee, view: View, high_qc_view: View) -> Vec<u8>
     signed(committee, TIMEOUT, protocol(committee), &body)
 }
 
-/// What a checkpoint statement signs.
+/// Returns the signed bytes of a checkpoint vote.
 #[must_use]
 pub fn checkpoint(committee: &Committee, checkpoint: &Checkpoint) -> Vec<u8> {
     let Checkpoint { height, view, block, state } = checkpoint;

@@ -1,6 +1,8 @@
-//! Scenarios for what random faults rarely produce: large commands, overload, unfair primaries and well-timed restarts.
+//! Scenarios for conditions that random faults rarely produce: large commands, overload, unfair primaries and
+//! badly timed restarts.
 //!
-//! Each seed has one [`Stress`], and draws its victims, times and sizes. Invariant: the scenario depends on the seed alone.
+//! Each seed has one [`Stress`], with random victims, times and sizes. Invariant: the scenario depends only
+//! on the seed.
 
 use std::sync::Arc;
 
@@ -18,31 +20,32 @@ use quorate_types::{Protocol, ReplicaIndex};
 /// The leader of the first view.
 const FIRST_LEADER: ReplicaIndex = ReplicaIndex::new(1);
 
-/// What a scenario puts the replicas through.
+/// A kind of stress test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stress {
     /// Single replicas lose their links for a few seconds while the control cycle runs.
     Pauses,
-    /// The first leader takes one command of each submitter at a time, and fills its blocks with its own.
+    /// The first leader includes only one command per submitter at a time, and fills its blocks with its own
+    /// commands.
     Throttling,
-    /// The first leader takes no command of one submitter.
+    /// The first leader excludes all commands of one submitter.
     Censoring,
-    /// The first leader sends each large command beside a tiny one, and commits only the large ones.
+    /// The first leader sends each large command together with a tiny one, and commits only the large ones.
     Hoarding,
-    /// For minutes, the links carry no block with a waiting command's size.
+    /// For minutes, the links drop every block that is large enough to hold a pending command.
     NarrowLinks,
-    /// Commands of up to 1 MB, among crashes and a partition.
+    /// Commands of up to 1 MB are submitted during crashes and a partition.
     LargeCommands,
-    /// Every replica submits more than the links commit.
+    /// Every replica submits commands faster than the network can commit them.
     Overload,
     /// A replica gets the messages of one height late, between two restarts.
     LateMessages,
-    /// A replica starts on an older copy of its journal, and has its database.
+    /// A replica restarts with an older copy of its journal, but keeps its database.
     OlderJournal,
 }
 
 impl Stress {
-    /// All of them. A seed has the one at its remainder.
+    /// All kinds of stress test. The seed modulo the length selects one.
     pub const ALL: [Self; 9] = [
         Self::Pauses,
         Self::Throttling,
@@ -55,7 +58,8 @@ impl Stress {
         Self::OlderJournal,
     ];
 
-    /// Returns the time from a command's submission to its commit at every honest replica, in milliseconds, where no fault excuses more.
+    /// Returns the maximum time from a command's submission to its commit at every honest replica, in
+    /// milliseconds. Returns `None` if the scenario's faults can justify a longer delay.
     pub(crate) const fn deadline_ms(self) -> Option<u64> {
         match self {
             Self::Throttling | Self::Censoring | Self::Hoarding | Self::Overload => Some(20_000),
@@ -113,7 +117,7 @@ impl Draw {
     }
 
     fn submit(&mut self, at_ms: u64, at: ReplicaIndex, bytes: u64) {
-        // A block carries equal bodies only once.
+        // A block stores equal bodies only once, so make each body unique.
         let mut body = vec![7; usize::try_from(bytes).expect("it fits a command")];
         body.extend(self.random.next().to_le_bytes());
         self.scenario.submissions.push(Submission { at_ms, at, body });
@@ -132,7 +136,8 @@ impl Draw {
         self.scenario.faults.push((at_ms, Fault::Crash { replica, after_outputs: 0, crash, away_ms }));
     }
 
-    /// The faults end early, so that patterns have time to clear.
+    /// Briefly isolates single replicas. The faults end early, so that the resulting conduct patterns have
+    /// time to clear.
     fn pauses(&mut self) {
         self.scenario.heal_ms = 120_000;
         self.scenario.telemetry = Some(Arc::new(Telemetry::of_seed(1, self.scenario.heal_ms, true)));
@@ -155,12 +160,13 @@ impl Draw {
         self.steady_load(every_ms, self.scenario.heal_ms);
     }
 
-    /// The invariants search a journal for each statement that leaves.
+    /// Keeps the journals short, because the invariant checks search a journal for every signed message that
+    /// a replica sends.
     const fn keep_journals_short(&mut self) {
         (self.scenario.segment_bytes, self.scenario.checkpoint_interval) = (1 << 20, 4);
     }
 
-    /// The command reaches all replicas just before.
+    /// Limits the message size just after a large command has reached all replicas.
     fn narrow_links(&mut self) {
         self.keep_journals_short();
         let (at, bytes) = (self.follower(), self.random.between(200_000, 500_000));
@@ -184,7 +190,8 @@ impl Draw {
         self.scenario.faults.push((at_ms, Fault::Partition { part, for_ms: 2_000 }));
     }
 
-    /// The world submits the load. Under PBFT, one replica's single commands may reach the primary only behind the others' backlogs.
+    /// Sets up slow links. The simulated world submits the load itself. Under PBFT, one replica's occasional
+    /// commands may reach the primary only behind the other replicas' backlogs.
     fn overload(&mut self) {
         self.keep_journals_short();
         let delay = Delay::Steady { ms: self.random.between(150, 220), jitter_ms: 10 };

@@ -1,7 +1,9 @@
-//! What the simulated monitors see: one series of a queue's length, its incident, and what some replica misses of it.
+//! The telemetry that the simulated monitors receive: one queue-length series, its incidents, and the data
+//! that some replicas miss.
 //!
-//! It cuts no windows from samples; that is the monitor's own code, which reads no clock here. Invariant: what a
-//! replica saw in a window depends on the seed, the window and the replica alone.
+//! This module produces window summaries directly. Grouping samples into windows is done by the monitor's
+//! code, which reads no clock here. Invariant: a replica's summary of a window depends only on the seed, the
+//! window and the replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,13 +33,13 @@ pub const LONG_WINDOW: Millis = Millis::new(10_000);
 /// The targets of the simulated genesis.
 pub const TARGETS: [&str; 2] = ["other-pool", "pool"];
 
-/// What wall clocks show when a run begins.
+/// The wall-clock time at which a run starts.
 const BEGIN: UnixMillis = UnixMillis::new(1_800_000_000_000);
 
-/// How many windows are still reported once all faults are over.
+/// The number of windows that are still reported after all faults end.
 const WINDOWS_AFTER_HEALING: u64 = 10;
 
-/// How much later than the last report the control cycle's own timers matter, in windows.
+/// The number of windows after the last report during which the control cycle's timers still matter.
 const WINDOWS_TO_SETTLE: u64 = 6;
 
 const SERIES: &str = "queue.length";
@@ -50,12 +52,13 @@ pub struct Telemetry {
     seed: u64,
     heal_ms: u64,
     window: Millis,
-    /// The windows in which the queue's length changes between short and long. It is long once all faults are over.
+    /// The windows in which the queue switches between short and long. It is always long after all faults
+    /// end.
     turns: BTreeSet<WindowIndex>,
 }
 
 impl Telemetry {
-    /// The telemetry of a seed whose faults are over then.
+    /// Generates the telemetry for a seed whose faults end at `heal_ms`.
     #[must_use]
     pub fn of_seed(seed: u64, heal_ms: u64, is_long: bool) -> Self {
         let mut stream = Stream::new(seed, Cause::Telemetry, 0);
@@ -68,27 +71,29 @@ impl Telemetry {
         Self { seed, heal_ms, window, turns: turns.collect() }
     }
 
-    /// The length of a window.
+    /// Returns the length of a window.
     #[must_use]
     pub const fn window(&self) -> Millis {
         self.window
     }
 
-    /// The last window that is reported.
+    /// Returns the last window that is reported.
     #[must_use]
     pub fn last_window(&self) -> WindowIndex {
         let last_ms = self.heal_ms + WINDOWS_AFTER_HEALING * self.window.as_millis();
         WindowIndex::containing(wall_clock(last_ms, 0), self.window)
     }
 
-    /// When the control cycle needs its clock no more, in milliseconds of the run.
+    /// Returns the time after which the control cycle no longer needs clock ticks, in milliseconds since the
+    /// start of the run.
     #[must_use]
     pub fn end_ms(&self) -> u64 {
         let end = self.last_window().close(self.window).plus(self.window.times(WINDOWS_TO_SETTLE));
         end.as_millis() - BEGIN.as_millis()
     }
 
-    /// What this replica saw in this window, and whether it missed a part. Once the faults are over all see the same.
+    /// Returns a replica's summary of a window, and which data it missed. After all faults end, all replicas
+    /// get the same summary.
     #[must_use]
     pub fn seen(&self, window: WindowIndex, by: ReplicaIndex) -> (WindowSummary, Unseen) {
         let place = (window.index() % 1_000_000) * 64 + u64::from(by.place());
@@ -102,7 +107,8 @@ impl Telemetry {
         match stream.below(20) {
             0 => (WindowSummary::default(), Unseen::of_any()),
             1 => (WindowSummary::default(), Unseen::default()),
-            // Of its engine, which no policy names: by which policies that is meant matters once others are in force.
+            // The replica missed data from its engine, which no policy names. After a policy change, it
+            // matters which policies that refers to.
             2 => (summary(QUIET), Unseen { others: true, ..Unseen::default() }),
             3 => (summary(value + 1), Unseen::default()),
             _ => (summary(value), Unseen::default()),
@@ -110,14 +116,15 @@ impl Telemetry {
     }
 }
 
-/// What a replica's wall clock shows, `skew_ms` ahead of the true time or, below zero, behind it.
+/// Returns the time on a wall clock that is `skew_ms` ahead of the true time, or behind it if `skew_ms` is
+/// negative.
 #[must_use]
 pub const fn wall_clock(now_ms: u64, skew_ms: i64) -> UnixMillis {
     let shown = BEGIN.plus(Millis::new(now_ms)).as_millis();
     UnixMillis::new(shown.saturating_add_signed(skew_ms))
 }
 
-/// One window with this queue length.
+/// Returns the summary of a window with this queue length.
 #[must_use]
 pub fn summary(length: i64) -> WindowSummary {
     let key = SeriesKey {
@@ -131,13 +138,14 @@ pub fn summary(length: i64) -> WindowSummary {
     WindowSummary { series: BTreeMap::from([(key, level)]) }
 }
 
-/// The owner with this number.
+/// Returns the name of the owner with this number.
 #[must_use]
 pub fn owner(number: usize) -> String {
     format!("owner-{number}")
 }
 
-/// Two pools of two owners, each with a policy that widens it while the queue is long.
+/// Returns a genesis with two pools of different owners. Each pool has a policy that adds slots while the
+/// queue is long.
 #[must_use]
 pub fn genesis(window: Millis) -> Genesis {
     Genesis {
@@ -150,11 +158,12 @@ pub fn genesis(window: Millis) -> Genesis {
     }
 }
 
-/// How many lists of policies there are to choose from.
+/// The number of policy lists that operators can choose from.
 pub const POLICIES: u8 = 4;
 
-/// Policies that operators may want: those of the genesis, the same in another order, one that differs, and one more. With
-/// each of them the queue is worked off, so that plans must come whatever is in force.
+/// Returns one of four policy lists: those of the genesis, the same in reverse order, with one policy
+/// modified, or with one added. Every list reacts to a long queue, so plans are expected whichever list is in
+/// force.
 #[must_use]
 pub fn policies(window: Millis, choice: u8) -> Vec<Policy> {
     let mut policies = genesis(window).policies;
@@ -170,7 +179,7 @@ pub fn policies(window: Millis, choice: u8) -> Vec<Policy> {
     policies
 }
 
-/// So wide that no run reaches its limits.
+/// Returns a pool whose bounds are so wide that no run reaches them.
 fn pool(place: usize, window: Millis) -> Target {
     Target {
         id: target(place),
@@ -215,7 +224,8 @@ fn policy(place: usize, window: Millis) -> Policy {
     }
 }
 
-/// Of the second pool, plans wait for its owner's approval: for ten short windows, or two long ones.
+/// Returns the approvals that a pool's plans need. Plans for the second pool wait for its owner's approval,
+/// for up to ten short or two long windows.
 #[must_use]
 pub const fn approvals(place: usize) -> Approvals {
     match place {
@@ -224,7 +234,7 @@ pub const fn approvals(place: usize) -> Approvals {
     }
 }
 
-/// How long a target and a policy rest after a plan: two windows and a half.
+/// Returns the cooldown of a target and a policy after a plan: 2.5 windows.
 const fn rest(window: Millis) -> Millis {
     Millis::new(window.as_millis() * 5 / 2)
 }

@@ -1,6 +1,7 @@
-//! The trace: a running digest of every event, and its readable lines for who asked for them.
+//! The trace of a run: a running digest of all events, and optional human-readable lines.
 //!
-//! It decides nothing. Invariant: two runs with equal digests had the same events in the same order.
+//! The trace does not affect the run. Invariant: two runs with equal digests had the same events in the same
+//! order.
 
 use std::fmt;
 
@@ -11,7 +12,7 @@ use quorate_consensus::{
 };
 use quorate_types::Signature;
 
-/// Takes readable lines.
+/// A callback that receives the human-readable trace lines.
 pub type Lines<'a> = &'a mut dyn FnMut(&str);
 
 /// The trace of one run.
@@ -28,13 +29,13 @@ impl fmt::Debug for Trace<'_> {
 }
 
 impl<'a> Trace<'a> {
-    /// An empty trace; lines go to `lines`.
+    /// Creates an empty trace. Human-readable lines are passed to `lines`, if it is set.
     #[must_use]
     pub const fn new(lines: Option<Lines<'a>>) -> Self {
         Self { digest: 0, events: 0, lines }
     }
 
-    /// Takes an event: its words into the digest, its line to who asked.
+    /// Records an event. Mixes `words` into the digest, and emits `line` if human-readable output is enabled.
     pub fn event(&mut self, now_ms: u64, words: &[u64], line: impl FnOnce() -> String) {
         self.events += 1;
         self.digest = words.iter().fold(mixed(self.digest ^ now_ms), |digest, word| {
@@ -45,20 +46,20 @@ impl<'a> Trace<'a> {
         }
     }
 
-    /// The digest of all events.
+    /// Returns the digest of all events.
     #[must_use]
     pub const fn digest(&self) -> u64 {
         self.digest
     }
 
-    /// How many events there were.
+    /// Returns the number of events recorded.
     #[must_use]
     pub const fn events(&self) -> u64 {
         self.events
     }
 }
 
-/// Words in a few numbers for the digest.
+/// Reduces a message to three numbers for the trace digest.
 #[must_use]
 pub fn fingerprint(words: &Words) -> [u64; 3] {
     match words {
@@ -119,7 +120,7 @@ fn first_of(bytes: &[u8]) -> u64 {
     bytes.iter().take(8).fold(0, |word, byte| word << 8 | u64::from(*byte))
 }
 
-/// Words for people.
+/// Returns a human-readable description of a message.
 #[must_use]
 pub fn describe(words: &Words) -> String {
     match words {

@@ -1,8 +1,9 @@
-//! The world: one queue of events over virtual time, the replicas, the network between them, and the judgement
-//! at the end.
+//! The simulated world: an event queue over virtual time, the replicas, the network between them, and the
+//! final checks.
 //!
-//! It draws nothing itself: scenario, network, disks and adversaries have their streams. Invariant: events
-//! happen in the order of time, then of their making, and every one is followed by the invariants.
+//! This module generates no random numbers. The scenario, network, disks and adversaries have their own
+//! streams. Invariant: events run in time order, then in creation order, and the invariants are checked after
+//! each one.
 
 mod batches;
 mod clients;
@@ -40,17 +41,19 @@ use quorate_cycle::{Alarm, Folded};
 use quorate_knowledge::log::change::Change;
 use quorate_types::{Committee, Digest, Epoch, Evidence, ReplicaIndex, SecretKey};
 
-/// The longest view, in milliseconds, of the slowest clock with its messages: 8 s, 5 % and two delays.
+/// The maximum duration of a view, in milliseconds: the 8 s timeout, plus 5% for the slowest clock, plus two
+/// message delays.
 const LONGEST_VIEW_MS: u64 = 8_500;
 
-/// A run that has this many events once all faults are over never comes to rest.
+/// The number of events after all faults end at which a run is considered never to become idle.
 const MOST_EVENTS: u64 = 2_000_000;
 
-/// How long after healing every command submitted before is committed at every honest replica.
+/// Returns the time after all faults end within which every honest replica must commit all earlier commands.
 ///
-/// One view until all are in the same one. Of any n consecutive views two consecutive ones have honest leaders,
-/// for fewer than a third are not; the second one's certificate commits the first one's block, and that block holds
-/// every waiting command that its leader knows. A leader that lacks a block fetches it and may lose its turn: one more round.
+/// The replicas need one view to synchronize. Fewer than a third are faulty, so any n consecutive views
+/// include two consecutive honest leaders. The second leader's certificate commits the first leader's block,
+/// which contains all of that leader's pending commands. A leader that lacks a block must fetch it and may
+/// miss its turn, which adds one more round.
 #[must_use]
 pub const fn liveness_bound_ms(replicas: usize) -> u64 {
     (2 * replicas as u64 + 3) * LONGEST_VIEW_MS
@@ -77,9 +80,9 @@ enum Event {
     },
     Wake(ReplicaIndex),
     Submit(usize),
-    /// An operator's errand.
+    /// The scheduled operator request with this index is due.
     Errand(usize),
-    /// An operator or an agent hands a command in.
+    /// An operator or an agent submits a command.
     HandIn {
         command: Command,
         at: Vec<ReplicaIndex>,
@@ -90,9 +93,9 @@ enum Event {
         to: ReplicaIndex,
     },
     Restart(ReplicaIndex),
-    /// There is room on a replica's disk again.
+    /// A replica's disk has free space again.
     Room(ReplicaIndex),
-    /// The time of a submitted command is over.
+    /// The commit deadline of a submitted command expires.
     Deadline(usize),
     Overload,
     Heal,
@@ -104,7 +107,7 @@ enum Event {
 struct Submitted {
     command: Command,
     at: ReplicaIndex,
-    /// In which life of the replica; none when it was down.
+    /// The incarnation of the replica that received the command, or `None` if the replica was down.
     incarnation: Option<u64>,
 }
 
@@ -116,35 +119,35 @@ struct World<'a> {
     made: u64,
     everybody: Vec<ReplicaIndex>,
     seats: BTreeMap<ReplicaIndex, Seat>,
-    /// For when each replica's next wake-up is in the queue.
+    /// The time of each replica's next queued wake-up.
     wakes: BTreeMap<ReplicaIndex, u64>,
-    /// How long a replica that will crash stays away.
+    /// The downtime of each replica that is about to crash, in milliseconds.
     away_ms: BTreeMap<ReplicaIndex, u64>,
     network: Network,
     codec: Codec,
-    /// By replica and life.
+    /// The batch state of each replica, by replica and incarnation.
     batches: BTreeMap<(ReplicaIndex, u64), Batches>,
     invariants: Invariants,
     chronicle: Chronicle,
     submitted: Vec<Submitted>,
     desk: Desk,
-    /// How many events there were when all faults were over.
+    /// The number of events at the time when all faults ended.
     events_at_healing: Option<u64>,
-    /// The newest view and height when all faults were over.
+    /// The highest view and height at the time when all faults ended.
     healed_at: Option<(u64, u64)>,
     recovered: Option<Bounds>,
     signed_views: Vec<u64>,
-    /// Replicas that never come back.
+    /// The replicas that are down permanently.
     gone: BTreeSet<ReplicaIndex>,
-    /// Commands that some honest replica has not committed, once all faults are over.
+    /// The commands that some honest replica has not committed yet. It is `None` until all faults end.
     waiting: Option<Vec<Digest>>,
     settled_after_ms: Option<u64>,
     faults: BTreeMap<&'static str, u64>,
     reached: BTreeMap<AdversaryKind, Reached>,
     databases: database::Databases,
-    /// The largest message that links carry, while there is such a limit.
+    /// The size of the largest message that the links deliver, while such a limit applies.
     narrow: Option<usize>,
-    /// What each sound replica had signed before the commands that follow a run.
+    /// The last slot that each non-faulty replica had signed before the probe commands at the end of the run.
     before_probes: Option<BTreeMap<ReplicaIndex, Slot>>,
     finished: bool,
     trace: Trace<'a>,
@@ -156,7 +159,7 @@ pub fn run(scenario: Scenario) -> Outcome {
     World::new(scenario, None).run()
 }
 
-/// Runs a scenario and tells every event.
+/// Runs a scenario and passes a description of every event to `lines`.
 #[must_use]
 pub fn run_traced(scenario: Scenario, lines: Lines<'_>) -> Outcome {
     World::new(scenario, Some(lines)).run()
@@ -329,7 +332,7 @@ impl<'a> World<'a> {
                     None => {
                         self.invariants
                             .claim(same, || format!("words of honest {from} do not survive their encoding"));
-                        // One whose disk was damaged may contradict what it has forgotten.
+                        // A replica with a damaged disk may contradict messages whose record it has lost.
                         if self.scenario.is_sound(from) {
                             self.invariant_honest_words_are_valid(from, to, answer.unwrap_or(Ok(())));
                         }
@@ -343,7 +346,8 @@ impl<'a> World<'a> {
         self.pump(to);
     }
 
-    /// What an honest replica says is refused as late, early or too much, never as wrong.
+    /// Checks that a message from an honest replica is never refused as invalid. It may be refused as late,
+    /// early or over a limit.
     fn invariant_honest_words_are_valid(
         &mut self,
         from: ReplicaIndex,
@@ -406,7 +410,7 @@ impl<'a> World<'a> {
         self.pump(replica);
     }
 
-    /// Carries out all that a replica has to do, and wakes it when it asks for it.
+    /// Executes all pending outputs of a replica, and schedules its next wake-up.
     fn pump(&mut self, replica: ReplicaIndex) {
         while let Some(effect) = self.step(replica) {
             self.witness(replica, effect);
@@ -545,7 +549,7 @@ impl<'a> World<'a> {
         }
     }
 
-    /// An alarm names only replicas that break the rules or whose disk was damaged.
+    /// Checks that an alarm blames only Byzantine replicas or replicas with a damaged disk.
     fn invariant_nobody_sound_is_accused(&mut self, replica: ReplicaIndex, sound: bool, alarm: &Alarm) {
         let justified = match alarm {
             Alarm::Disagreement { by, .. } => !sound || !self.scenario.is_sound(*by),
@@ -555,7 +559,7 @@ impl<'a> World<'a> {
             .claim(justified, || format!("{replica} raised an alarm on a sound replica: {alarm:?}"));
     }
 
-    /// The next output of an honest replica, with the invariants on what leaves.
+    /// Returns the next output of an honest replica, and checks the invariants on any message that it sends.
     fn step(&mut self, replica: ReplicaIndex) -> Option<Effect> {
         let Some(Seat::Honest(node)) = self.seats.get_mut(&replica) else { return None };
         match node.step(self.now_ms) {

@@ -1,7 +1,8 @@
-//! Faults planted from outside, and one adversary more than may be, to prove that the invariants see what they claim to
-//! see.
+//! Injects deliberate bugs, or f + 1 adversaries, to prove that the invariant checks detect the violations
+//! that they are meant to.
 //!
-//! It tests the simulator, not the protocol. Invariant: each test names the invariant that must break.
+//! These tests check the simulator, not the protocol. Invariant: each test specifies the invariant that must
+//! be violated.
 
 use quorate_sim::{
     Scenario,
@@ -13,13 +14,14 @@ use quorate_sim::{
 };
 use quorate_types::ReplicaIndex;
 
-/// Within so many seeds each planted fault must be seen.
+/// The number of seeds within which each injected bug must be detected.
 const SEEDS: usize = 40;
 
-/// Longer runs show no more.
+/// The maximum length of the runs used. Longer runs detect nothing more.
 const SHORT_MS: u64 = 30_000;
 
-/// Whether one of the first seeds with a short run, changed so, breaks the invariant of which this is told.
+/// Asserts that one of the first short scenarios, modified by `change`, produces a violation whose message
+/// contains `what`.
 fn assert_seen(what: &str, replicas: usize, change: impl Fn(&mut Scenario)) {
     let scenarios = (0..).map(|seed| Scenario::of_seed(seed, Some(replicas)));
     let mut others = Vec::new();
@@ -38,7 +40,8 @@ fn plant(scenario: &mut Scenario, plant: Plant) {
     scenario.plants = (0..4).map(|place| (ReplicaIndex::new(place), plant)).collect();
 }
 
-/// The first replicas are adversaries of these kinds, more than may be, and nobody counts on them.
+/// Makes the first replicas adversaries of these kinds, even if that exceeds f. Removes disk damage and the
+/// submissions to those replicas.
 fn cast(scenario: &mut Scenario, kinds: &[AdversaryKind]) {
     scenario.adversaries = (0..).map(ReplicaIndex::new).zip(kinds.iter().copied()).collect();
     scenario.damaged.clear();
@@ -69,7 +72,7 @@ fn a_replica_that_votes_twice_is_seen() {
     assert_seen("signed two votes", 4, |scenario| plant(scenario, Plant::VotesTwice));
 }
 
-/// f + 1 twins, whose sides divide the others for as long as the run lasts.
+/// Sets up f + 1 twins and partitions the honest replicas between the twins' two instances for the whole run.
 fn too_many_twins(scenario: &mut Scenario, twins: usize) {
     cast(scenario, &vec![AdversaryKind::Twin; twins]);
     let honest = || (twins..scenario.replicas).map(|place| u16::try_from(place).expect("there are few"));

@@ -1,5 +1,6 @@
-//! False alarms of the detectors that learn: over clean series of every kind they are rare. It stands here because the
-//! simulator is built optimised: otherwise these millions of samples take minutes.
+//! Checks that the learning detectors rarely raise false alarms on clean series of every kind. The test is in
+//! this crate because the simulator is built with optimisations. Without them, millions of samples take
+//! minutes.
 
 use quorate_analyze::series::{
     Detector, LevelShift, Limit, Outlier, SOON, Sample,
@@ -10,8 +11,8 @@ use quorate_types::{Quantity, Sensitivity, UnixMillis};
 const SEEDS: u64 = 8;
 const LENGTH: usize = 10_000;
 
-/// Where a detector is known to say more, and how much more: noise that is itself full of values that never were, and steps
-/// that last for hours.
+/// The known noisy combinations of detector and series, each with its higher alarm limit. These series have
+/// noise with frequent new extremes, or steps that last for hours.
 const LOUD: [(&str, CleanSeries, usize); 7] = [
     ("level-shift", CleanSeries::Steps, 10),
     ("incidents", CleanSeries::Remembering, 4),
@@ -22,7 +23,7 @@ const LOUD: [(&str, CleanSeries, usize); 7] = [
     ("outlier", CleanSeries::Skewed, 6),
 ];
 
-/// One of each, before the first sample.
+/// Returns one new detector of each kind.
 fn detectors() -> [(&'static str, Detector); 4] {
     let limit = Quantity::from_f64(1e6).expect("it is small");
     [
@@ -33,7 +34,7 @@ fn detectors() -> [(&'static str, Detector); 4] {
     ]
 }
 
-/// What lasts is one alarm.
+/// Counts the alarms that a detector raises. Consecutive findings count as one alarm.
 fn alarms(mut detector: Detector, samples: impl Iterator<Item = Sample>) -> usize {
     let mut was_found = false;
     let begins = samples.filter(|sample| {
@@ -61,7 +62,7 @@ fn clean_series_give_fewer_than_three_alarms_in_ten_thousand_samples() {
     }
 }
 
-/// The alarms of eight days, one of each seed, with a sample every ten seconds.
+/// Counts the alarms over eight days, one day per seed, with a sample every ten seconds.
 #[test]
 fn outlier_gives_as_many_false_alarms_a_day_as_the_docs_say() {
     const SAMPLES_A_DAY: u64 = 8640;

@@ -1,4 +1,5 @@
-//! What becomes of adversaries and of honest replicas in trouble, and that f + 1 accusers achieve what f cannot.
+//! Tests the conduct verdicts on adversaries and on honest replicas with faults, and that a false accusation
+//! needs f + 1 accusers to succeed.
 
 use quorate_knowledge::conduct::Motion;
 use quorate_sim::{
@@ -49,7 +50,8 @@ fn the_manual_says_what_follows_for_each_adversary() {
     }
 }
 
-/// The worst operators: they sign for a quarantine of r0, whatever its owner says.
+/// Returns a scenario with false accusers and worst-case operators, who sign a quarantine of r0 regardless of
+/// its owner's objections.
 fn accused_by(accusers: u16) -> Scenario {
     let everybody: Vec<_> = (0..7).map(ReplicaIndex::new).collect();
     let adversaries = (1..=accusers).map(|place| (ReplicaIndex::new(2 * place), AdversaryKind::FalseAccuser));

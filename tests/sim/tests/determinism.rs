@@ -1,5 +1,5 @@
-//! The golden digests of the main package (`tests/determinism.rs`) once more: here the pure library is built alone and
-//! optimised. Invariant: there is one set of digests.
+//! Reruns the main package's golden digest tests (`tests/determinism.rs`) with the pure library built alone
+//! and optimised. Invariant: both builds produce the same digests.
 
 #[path = "../../determinism.rs"]
 mod digests;

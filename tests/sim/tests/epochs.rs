@@ -1,4 +1,4 @@
-//! Committees that follow each other, over a fixed range of seeds.
+//! Tests committee changes across epochs, over a fixed range of seeds.
 
 use quorate_sim::epochs::{Told, run};
 

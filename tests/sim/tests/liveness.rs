@@ -1,6 +1,7 @@
-//! Recovery within bounds, case by case; `quorate-sim liveness` tells the figures.
+//! Tests that the cluster recovers within bounds in each liveness case. `quorate-sim liveness` prints the
+//! measurements.
 //!
-//! Invariant: a case that takes longer than its bounds, or is no longer what it claims to be, fails.
+//! Invariant: a case fails if it exceeds its bounds or no longer produces the situation that it describes.
 
 use quorate_sim::{Scenario, adversary::AdversaryKind, liveness, run, scenario::Fault};
 use quorate_types::{Protocol, ReplicaIndex};
@@ -28,7 +29,7 @@ fn a_primary_that_leaves_one_out_while_it_serves_the_others_is_replaced() {
     assert_eq!(run(liveness::leaves_one_out()).violation, None);
 }
 
-/// A replica that joins late has the state from its peers, whatever f of them do.
+/// Asserts that a replica that joins late gets the state from its peers, even if f of them are Byzantine.
 fn joins(scenario: Scenario) {
     let adversaries = scenario.adversaries.clone();
     let outcome = run(scenario);

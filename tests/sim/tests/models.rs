@@ -1,20 +1,24 @@
-//! The small exhaustive models within the bounds of CI, and planted faults that each of them must find.
+//! Runs the small exhaustive model checks with bounds that fit CI, and checks that each model finds
+//! deliberately injected bugs.
 //!
-//! The ignored ones have larger bounds; `just models` runs them. Invariant: a model that visits little fails.
+//! The ignored tests have larger bounds, and `just models` runs them. Invariant: a model fails if it explores
+//! too few states.
 
 use quorate_sim::models::{breadth, pbft, twins};
 use quorate_types::Protocol::{self, ChainedHotStuff, HotStuff2};
 use std::io::Write as _;
 
-/// Tests' own output is swallowed unless one fails; what a model covered is for whoever asks with `--nocapture`.
+/// Prints what a model covered. Run the tests with `--nocapture` to see it.
 fn tell(what: &str) {
     writeln!(std::io::stdout(), "{what}").expect("standard output takes a line");
 }
 
-/// Everything with this replica Byzantine: complete, and without a broken invariant.
+/// Explores all states with this replica Byzantine, and asserts that the search completes without a
+/// violation.
 fn explore(protocol: Protocol, byzantine: u8, views: u64, restarts: u8, merges: bool) -> breadth::Explored {
     let byzantine = vec![byzantine];
-    // A fourth view after any three has too many states. The locks matter after those that commit.
+    // Exploring a fourth view after three arbitrary views takes too many states. Locks matter after three
+    // views that commit, so only those are explored.
     let certified_views = if views > 3 { 3 } else { 0 };
     let bound = breadth::Bound {
         protocol,
@@ -109,7 +113,7 @@ fn no_interleaving_of_three_views_breaks_chained_hotstuff() {
     explore(ChainedHotStuff, 1, 1, 1, false);
 }
 
-/// Three views commit a block, so the fourth is the first in which a lock has one to protect.
+/// A commit takes three views, so the fourth is the first view in which a lock protects a committed block.
 #[test]
 #[ignore = "a larger bound: `just models`"]
 fn no_byzantine_leader_of_the_fourth_view_gets_past_the_locks_of_chained_hotstuff() {

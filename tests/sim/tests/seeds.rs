@@ -1,6 +1,8 @@
-//! Seeds that must keep every invariant: a fixed range of each size, and each kind of adversary.
+//! Checks that every invariant holds for a fixed range of seeds, for each committee size and each kind of
+//! adversary.
 //!
-//! It plants no fault. Invariant: a failing seed's message says how to replay it.
+//! These tests inject no deliberate bugs. Invariant: a failing seed's message includes the command to replay
+//! it.
 
 use quorate_knowledge::evidence::EvidenceKind;
 use quorate_sim::{
@@ -73,7 +75,7 @@ fn seeds_of_the_usual_sizes_keep_every_invariant_and_meet_every_kind_of_fault() 
 fn no_trick_with_batches_stops_any_protocol() {
     for protocol in Protocol::ALL {
         for trick in BatchTrick::ALL {
-            // It leads the first view; its proposals are honest but for the trick.
+            // The adversary leads the first view. Its proposals are honest except for the batch attack.
             let adversaries = vec![(ReplicaIndex::new(1), AdversaryKind::VoteWithholder)];
             let mut scenario = Scenario::with_adversaries(1, Some(4), &[AdversaryKind::VoteWithholder]);
             scenario.submissions.truncate(20);
@@ -110,7 +112,8 @@ fn as_many_adversaries_of_one_kind_as_may_be_break_nothing() {
             proven.extend(outcome.proven.into_iter().map(|(_, offence)| offence));
         }
         if kind == AdversaryKind::LyingReporter {
-            // Evidence of what is not a consensus message is made by the control cycle, and ordered.
+            // The control cycle creates the evidence for offences outside consensus, and that evidence is
+            // then ordered.
             let expected = [EvidenceKind::DoubleReport, EvidenceKind::DoubleEndorsement];
             assert!(expected.iter().all(|offence| proven.contains(offence)), "{proven:?}");
         }
@@ -125,7 +128,7 @@ fn as_many_adversaries_of_one_kind_as_may_be_break_nothing() {
     }
 }
 
-/// There only locks speak against what these leaders propose.
+/// In chained HotStuff, only the locks protect against stale proposals.
 #[test]
 fn in_chained_hotstuff_nobody_votes_below_its_lock() {
     for seed in 0..6 {
@@ -135,7 +138,7 @@ fn in_chained_hotstuff_nobody_votes_below_its_lock() {
     }
 }
 
-/// There only the view changes speak against what these primaries begin with.
+/// In PBFT, only the view-change messages protect against a new primary that starts from an invalid state.
 #[test]
 fn in_pbft_no_new_view_undoes_what_is_decided() {
     for kind in [AdversaryKind::StaleProposer, AdversaryKind::HiddenLock, AdversaryKind::Forger] {
@@ -147,7 +150,8 @@ fn in_pbft_no_new_view_undoes_what_is_decided() {
     }
 }
 
-/// What is always seen of such an adversary in a few seeds, because both statements reach one honest replica.
+/// Returns the offences that are always detected for this adversary within a few seeds, because both
+/// conflicting messages reach one honest replica.
 const fn certain_offences(kind: AdversaryKind) -> &'static [EvidenceKind] {
     match kind {
         AdversaryKind::EquivocatingLeader => &[EvidenceKind::DoubleProposal, EvidenceKind::DoubleVote],
@@ -172,14 +176,15 @@ const fn certain_offences(kind: AdversaryKind) -> &'static [EvidenceKind] {
         | AdversaryKind::ThrottlingLeader
         | AdversaryKind::CensoringLeader
         | AdversaryKind::HoardingLeader
-        // It is one only where it leads a view before there is any certificate, which few seeds let it.
+        // This adversary misbehaves only if it leads a view before any certificate exists, which happens in
+        // few seeds.
         | AdversaryKind::FalseGenesis
-        // Each falls silent as soon as it meets the other's signature.
+        // Each twin instance stops sending as soon as it receives the other's signature.
         | AdversaryKind::Twin => &[],
     }
 }
 
-/// Whether such an adversary signs nothing that contradicts anything in consensus.
+/// Returns whether this adversary never signs conflicting consensus messages.
 const fn is_silent_about_itself(kind: AdversaryKind) -> bool {
     matches!(
         kind,

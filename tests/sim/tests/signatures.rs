@@ -1,4 +1,5 @@
-//! The simulator's replicas share what one of them has verified: an answer is given to nobody who asks something else.
+//! The simulated replicas share a cache of verified signatures. This checks that a cached result is never
+//! returned for another key, message or signature.
 
 use quorate_types::{SecretKey, Signature};
 

@@ -1,4 +1,4 @@
-//! The stress scenarios, over a few seeds. `just stress` runs many more.
+//! Runs the stress scenarios over a few seeds. `just stress` runs many more.
 
 use quorate_sim::{
     Report, run,

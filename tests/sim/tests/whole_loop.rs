@@ -1,4 +1,5 @@
-//! The whole loop against the truth, over a few seeds. `just whole-loop` runs many more.
+//! Checks the whole control loop against the ground truth, over a few seeds. `just whole-loop` runs many
+//! more.
 
 use quorate_sim::whole_loop::{Summary, run, run_traced};
 

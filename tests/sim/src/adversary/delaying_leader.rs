@@ -1,6 +1,7 @@
-//! An adversary that delays its proposals to just under the view's timeout, and sometimes to just above it.
+//! An adversary that delays its proposals until just before the view timeout, and sometimes until just after
+//! it.
 //!
-//! Else it behaves as an honest replica. Invariant: it sends every message in the end.
+//! It is otherwise honest. Invariant: it eventually sends every message.
 
 use super::puppeteer::Behaviour;
 use crate::{letter::Words, rng::Stream};
@@ -9,7 +10,7 @@ use quorate_consensus::{Message, PbftMessage};
 /// The base timeout of a view, in milliseconds.
 const VIEW_TIMEOUT_MS: u64 = 1_000;
 
-/// Proposes as late as it can.
+/// An adversary that delays its proposals until about the view timeout.
 #[derive(Debug)]
 pub(super) struct DelayingLeader {
     stream: Stream,

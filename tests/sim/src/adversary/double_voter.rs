@@ -1,6 +1,6 @@
-//! An adversary that votes for every block it sees, for blocks that do not exist and for wrong heights.
+//! An adversary that votes for every block it receives, for blocks that do not exist, and at wrong heights.
 //!
-//! Else it behaves as an honest replica. Invariant: each of its votes carries its valid signature.
+//! It is otherwise honest. Invariant: all its votes are validly signed.
 
 use super::{
     puppeteer::{Addressed, Behaviour},
@@ -10,7 +10,7 @@ use crate::rng::Stream;
 use quorate_consensus::{Message, Vote};
 use quorate_types::{Digest, ReplicaIndex};
 
-/// Votes for everything and for nothing that exists.
+/// An adversary that casts conflicting votes, including votes for blocks that do not exist.
 #[derive(Debug)]
 pub(super) struct DoubleVoter {
     signer: Signer,
@@ -35,7 +35,7 @@ impl Behaviour for DoubleVoter {
         true
     }
 
-    /// The vote that its core gave, and what else it signs for the same view.
+    /// Replaces the core's vote with a random mix of that vote and conflicting ones.
     fn says(&mut self, _to: ReplicaIndex, message: Message) -> Vec<Message> {
         let Message::Vote(Vote { view, height, block, .. }) = message else { return vec![message] };
         let elsewhere = Message::Vote(self.signer.vote(view, height, Digest::of(block.as_bytes())));

@@ -1,8 +1,9 @@
-//! An adversary that answers each fetch with the next block alone, out of all that were ever committed: so whoever is far
-//! behind always gets a little further, and never learns from it that others no longer have the blocks.
+//! An adversary that keeps every committed block and answers each block request with only the next one. A
+//! replica that is far behind therefore keeps making slow progress, and is never notified that the other
+//! replicas have pruned those blocks.
 //!
-//! Else it is honest, but that it gives no state and signs the one that it hears of first. Invariant: whatever it gives is
-//! true.
+//! It is otherwise honest, except that it serves no snapshots and signs the first checkpoint it receives for
+//! each height. Invariant: all data that it serves is valid.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -13,11 +14,11 @@ use super::{
 use quorate_consensus::{BlockResponse, CheckpointVote, CommittedBlock, Message, PbftMessage};
 use quorate_types::{Height, Protocol, ReplicaIndex};
 
-/// Gives one block at a time.
+/// An adversary that answers block requests with one block at a time.
 #[derive(Debug)]
 pub(super) struct DrippingSyncPeer {
     signer: Signer,
-    /// The newest height of which it signed a state.
+    /// The highest height for which it has signed a checkpoint.
     signed: Height,
     archive: BTreeMap<Height, CommittedBlock>,
     extra: Vec<Addressed>,

@@ -1,7 +1,8 @@
-//! An adversary that proposes two blocks in each view that it leads, and shows each to a part of the others.
+//! An adversary that proposes two blocks in each view it leads, and sends each block to a subset of its
+//! peers.
 //!
-//! Else it behaves as an honest replica. Invariant: both blocks are valid, so only the rule of one vote a view
-//! stands between it and a fork.
+//! It is otherwise honest. Invariant: both blocks are valid, so only the one-vote-per-view rule prevents a
+//! fork.
 
 use std::sync::Arc;
 
@@ -10,15 +11,15 @@ use crate::rng::Stream;
 use quorate_consensus::{Block, Command, Message, Payload, Proposal};
 use quorate_types::ReplicaIndex;
 
-/// Proposes two blocks for each view that it leads.
+/// An adversary that proposes two blocks in each view it leads.
 #[derive(Debug)]
 pub(super) struct EquivocatingLeader {
     signer: Signer,
     stream: Stream,
     inventor: Inventor,
-    /// Its newest two blocks.
+    /// The latest pair of conflicting blocks: the honest block and the second proposal.
     blocks: Option<(Arc<Block>, Proposal)>,
-    /// Who was shown the second block.
+    /// The peers that received only the second block.
     fooled: Vec<ReplicaIndex>,
 }
 
@@ -27,7 +28,7 @@ impl EquivocatingLeader {
         Self { signer, stream, inventor: Inventor::default(), blocks: None, fooled: Vec::new() }
     }
 
-    /// The other proposal for the same view, on the same certificate.
+    /// Returns a conflicting proposal for the same view that extends the same certificate.
     fn other(&mut self, first: &Proposal) -> Proposal {
         if let Some((known, other)) = &self.blocks
             && known.id() == first.block.id()

@@ -1,7 +1,8 @@
-//! An adversary that accuses honest replicas: with two votes that they did sign and that contradict each other in nothing, with
-//! one vote twice, with a vote that it signed in their name, and with a sound proposal as one on a false certificate.
+//! An adversary that submits false evidence against honest replicas. It uses two genuine votes that do not
+//! conflict, the same vote twice, a vote that it signed in the victim's name, or a valid proposal whose
+//! certificate it claims is invalid.
 //!
-//! Else it behaves as an honest replica. Invariant: nothing that it hands in proves an offence.
+//! It is otherwise honest. Invariant: none of its evidence proves an offence.
 
 use super::{
     memory::Memory,
@@ -18,16 +19,17 @@ use quorate_types::{
     ConductCounter, ConductCounts, Digest, Evidence, ReplicaIndex, SignedStatement, WindowIndex,
 };
 
-/// Of a thousand letters that it hears, so many make it accuse somebody.
+/// The probability, per mille, that a received message triggers an accusation.
 const ACCUSATIONS_PER_MILLE: u64 = 20;
 
-/// It says of one of so many signatures that it does not verify: a few more than certificates have here.
+/// The exclusive upper bound on the index of the signature that it claims is invalid. Slightly more than a
+/// simulated certificate holds.
 const MOST_SIGNATURES: u64 = 24;
 
-/// How many accusations it hands in.
+/// The maximum number of accusations per run.
 const MOST_ACCUSATIONS: u32 = 40;
 
-/// What it says that each peer does a hundred times in each window.
+/// The counters that it falsely reports for every peer, each growing by 100 per window.
 const ACCUSED_OF: [ConductCounter; 7] = [
     ConductCounter::Messages,
     ConductCounter::ProposalsAwaited,
@@ -38,14 +40,14 @@ const ACCUSED_OF: [ConductCounter; 7] = [
     ConductCounter::RefusedSignatures,
 ];
 
-/// Accuses who did nothing.
+/// An adversary that submits false evidence against honest replicas.
 #[derive(Debug)]
 pub(super) struct FalseAccuser {
     signer: Signer,
     stream: Stream,
     memory: Memory,
     left: u32,
-    /// The newest window on which it has made a statement of conduct.
+    /// The latest window for which it has sent a conduct statement.
     stated: Option<WindowIndex>,
     extra: Vec<Addressed>,
 }
@@ -67,7 +69,7 @@ impl FalseAccuser {
         SignedStatement { bytes, signature: vote.signature }
     }
 
-    /// Two votes in the name of one voter that prove nothing.
+    /// Builds bogus equivocation evidence from two votes attributed to the same voter.
     fn of_votes(&mut self) -> Option<Evidence> {
         let vote = self.memory.any_vote(&mut self.stream)?;
         let other = match self.stream.below(3) {
@@ -82,8 +84,9 @@ impl FalseAccuser {
         Some(Evidence::contradiction(vote.voter, one, other))
     }
 
-    /// Answers the first statement of conduct on a window: it accuses every peer of everything, forges the same in that statement's name,
-    /// and hands that one in again.
+    /// Reacts to the first conduct statement received for a window. Sends a statement that accuses every peer
+    /// on every counter, a forged copy of it in the name of the received statement's author, and a replay of
+    /// the received statement.
     fn slander(&mut self, heard: &Command) {
         let Ok(ControlCommand::Conduct(statement)) =
             ControlCommand::decode(heard.head(), &SharedBody::of(heard.body()))
@@ -109,7 +112,7 @@ impl FalseAccuser {
         self.extra.extend(self.signer.to_all(Message::Commands(commands.into())));
     }
 
-    /// A proposal with its certificates, which are sound.
+    /// Builds bogus invalid-certificate evidence from a proposal whose certificates are valid.
     fn of_proposal(&self, proposal: &Proposal) -> Evidence {
         let (block, entry) = (&proposal.block, proposal.entry.as_ref());
         let committee = &self.signer.config.committee;

@@ -1,8 +1,9 @@
-//! An adversary that takes the first block it hears of for genesis: a certificate of view 0 is the one that can be made
-//! without anybody's vote. It helps views to be lost until it leads one, and proposes on that block.
+//! An adversary that treats the first block it receives as genesis, exploiting that a certificate for view 0
+//! needs no votes. It withholds votes so that views time out until it is the leader, then proposes a child of
+//! that block.
 //!
-//! Else it behaves as an honest replica. Invariant: it differs only while it knows of no certificate; then its core
-//! names that one.
+//! It is otherwise honest. Invariant: it deviates only until it receives a certificate. After that, its core
+//! extends the real certificate.
 
 use std::sync::Arc;
 
@@ -10,26 +11,26 @@ use super::{puppeteer::Behaviour, signer::Signer};
 use quorate_consensus::{Block, Message, Proposal, QuorumCertificate, Vote};
 use quorate_types::{Digest, ReplicaIndex, View};
 
-/// Takes another block for genesis.
+/// An adversary that treats an ordinary block as genesis.
 #[derive(Debug)]
 pub(super) struct FalseGenesis {
     signer: Signer,
     genesis: QuorumCertificate,
     heard_a_block: bool,
     heard_a_certificate: bool,
-    /// What its newest proposal stands on that block.
+    /// The latest block that it proposed on top of the false genesis.
     made: Option<Arc<Block>>,
 }
 
 impl FalseGenesis {
-    /// Until it hears of a block, one that nobody has.
+    /// Creates the adversary. Until it receives a block, its false genesis is a block that does not exist.
     pub(super) fn new(signer: Signer) -> Self {
         let mut genesis = QuorumCertificate::genesis(&signer.config.committee);
         genesis.block = Digest::of(b"nobody has this block");
         Self { signer, genesis, heard_a_block: false, heard_a_certificate: false, made: None }
     }
 
-    /// The same payload in the same view, on its own genesis.
+    /// Returns a proposal with the same payload and view that extends the false genesis.
     fn proposal(&mut self, honest: &Proposal) -> Proposal {
         let (view, payload) = (honest.block.view(), honest.block.payload().clone());
         let same_view = self.made.take().filter(|block| block.view() == view);
@@ -40,7 +41,8 @@ impl FalseGenesis {
         self.signer.proposal(block, honest.entry.clone())
     }
 
-    /// A vote for its own block, and none for others' before there is a certificate.
+    /// Returns a vote for the adversary's block if it proposed in this view. Otherwise withholds the vote
+    /// until a certificate has been received.
     fn vote(&self, honest: Vote) -> Option<Vote> {
         match self.made.as_ref().filter(|block| block.view() == honest.view) {
             Some(block) => Some(self.signer.vote(block.view(), block.height(), block.id())),

@@ -1,8 +1,8 @@
-//! An adversary that floods: votes, timeouts and certificates of views far ahead, requests for absurd heights,
-//! commands that it invents.
+//! An adversary that floods its peers with votes, timeouts and certificates for far-future views, requests
+//! for huge heights, and fabricated commands.
 //!
-//! Else it behaves as an honest replica. Invariant: its own signatures are valid, so only bounds stand between it
-//! and a peer's memory.
+//! It is otherwise honest. Invariant: its signatures are valid, so only buffer limits protect a peer's
+//! memory.
 
 use super::{
     invented::Inventor,
@@ -14,13 +14,13 @@ use crate::rng::Stream;
 use quorate_consensus::{BlockRequest, Certificates, Message, QuorumCertificate};
 use quorate_types::{Digest, Height, ReplicaIndex, View};
 
-/// Of a thousand letters that it hears, so many make it send a flood.
+/// The probability, per mille, that a received message triggers a flood.
 const FLOODS_PER_MILLE: u64 = 100;
 
-/// How many messages a flood has.
+/// The number of messages in one flood.
 const FLOOD: u64 = 20;
 
-/// Floods its peers.
+/// An adversary that floods its peers with useless messages.
 #[derive(Debug)]
 pub(super) struct Flooder {
     signer: Signer,

@@ -1,8 +1,12 @@
-//! An adversary that forges: others' signatures with its own key, signatures with a changed S or with points of small order
-//! and second encodings in the place of R, certificates with too few, repeated or padded signers, timeout certificates that
-//! hide their highest certificate. Messages carry no committee's size and no threshold, so none can be forged.
+//! An adversary that forges signatures and certificates. It sends:
 //!
-//! Nothing that it forges is valid. Invariant: it never holds another replica's key.
+//! - votes in other replicas' names, signed with its own key;
+//! - signatures with a modified S, or whose R is a small-order point or a non-canonical encoding;
+//! - certificates with too few, duplicate or padded signers;
+//! - timeout certificates that hide their highest quorum certificate.
+//!
+//! Messages carry neither the committee size nor a threshold, so those cannot be forged. None of the
+//! forgeries is valid. Invariant: it never holds another replica's key.
 
 use std::sync::Arc;
 
@@ -17,7 +21,7 @@ use quorate_consensus::{
 };
 use quorate_types::{Digest, ReplicaIndex, Signature};
 
-/// Of a thousand letters that it hears, so many make it forge something.
+/// The probability, per mille, that a received message triggers a forgery.
 const FORGERIES_PER_MILLE: u64 = 300;
 
 /// The order of the curve's prime subgroup, little endian (RFC 8032, section 5.1).
@@ -26,7 +30,7 @@ const ORDER: [u8; 32] = [
     0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x10,
 ];
 
-/// Forges signatures and certificates.
+/// An adversary that forges signatures and certificates.
 #[derive(Debug)]
 pub(super) struct Forger {
     signer: Signer,
@@ -59,7 +63,8 @@ impl Forger {
         })
     }
 
-    /// A signature whose R is a point of small order or a second encoding of one, with S as it was or zero.
+    /// Returns the signature with R replaced by a small-order point or a non-canonical encoding of one. S is
+    /// unchanged or zero.
     fn with_small_order(&mut self, signature: Signature) -> Signature {
         let mut bytes = *signature.as_bytes();
         bytes[..32].copy_from_slice(bad_key(&mut self.stream).as_bytes());
@@ -69,7 +74,7 @@ impl Forger {
         Signature::from_bytes(bytes)
     }
 
-    /// A forged timeout certificate as the entry of its own timeout or proposal.
+    /// Builds a timeout or proposal that enters its view with a forged timeout certificate.
     fn entry(&mut self) -> Option<Message> {
         let tc = self.timeout_certificate()?;
         let (view, high_qc) = (tc.view.next(), tc.high_qc.clone());
@@ -87,11 +92,12 @@ impl Forger {
         Vote { block, signature: self.signer.config.key.sign(&statement), ..vote.clone() }
     }
 
-    /// A certificate for what may have no quorum: one vote short, one signer twice, padded, or all by one key.
+    /// Forges a certificate for a block that may lack a quorum. It has too few votes, a duplicate signer,
+    /// padding, or signatures all made with one key.
     fn certificate(&mut self, vote: &Vote) -> QuorumCertificate {
         let quorum = self.signer.config.committee.size().quorum();
         let mut forged = self.memory.votes_like(vote);
-        // One vote short, or as many as would do in a smaller committee.
+        // Keep one vote less than a quorum, or as many as a smaller committee would need.
         let votes = if self.stream.chance(500) { quorum - 1 } else { self.stream.index(quorum) };
         forged.signatures.truncate(votes);
         let own = self.signer.vote(vote.view, vote.height, vote.block).signature;
@@ -126,7 +132,7 @@ impl Forger {
         Message::Certificates(Certificates { high_qc: self.certificate(vote), high_tc: None })
     }
 
-    /// A proposal on a forged certificate.
+    /// Builds a proposal that extends a forged certificate.
     fn proposal(&mut self, vote: &Vote) -> Message {
         let justify = self.certificate(vote);
         let view = justify.view.next();
@@ -134,7 +140,8 @@ impl Forger {
         Message::Proposal(self.signer.proposal(block, None))
     }
 
-    /// Too few timeouts, one of them twice or padded, or enough with their highest certificate hidden or lowered.
+    /// Forges a timeout certificate. It has too few timeouts, a duplicate or padding, or enough timeouts with
+    /// their highest quorum certificate hidden or lowered.
     fn timeout_certificate(&mut self) -> Option<TimeoutCertificate> {
         let committee = &self.signer.config.committee;
         let HeardTimeouts { view, mut signed, highest } = self.memory.newest_timeouts()?;
@@ -174,7 +181,8 @@ impl Forger {
     }
 }
 
-/// The same signature with S + L: it satisfies the equation and is not canonical.
+/// Returns the signature with S replaced by S + L. It still satisfies the verification equation but is not
+/// canonical.
 fn with_larger_s(signature: Signature) -> Signature {
     let mut bytes = *signature.as_bytes();
     let mut carry = 0_u16;

@@ -1,8 +1,8 @@
-//! An adversary that makes one honest replica lock alone: its proposal and its vote are spread so that only the
-//! victim sees a quorum, and in timeouts it denies every certificate it knows.
+//! An adversary that makes a single honest replica lock on a block. It distributes its proposal and vote so
+//! that only the victim receives a quorum, and omits every certificate from its timeouts.
 //!
-//! It breaks no rule that a receiver could check. Invariant: its timeouts name genesis as their highest
-//! certificate, which no one can refute.
+//! It breaks no rule that a receiver could check. Invariant: its timeouts claim genesis as the highest
+//! certificate, which no replica can disprove.
 
 use std::collections::BTreeSet;
 
@@ -11,14 +11,14 @@ use crate::rng::Stream;
 use quorate_consensus::{Message, QuorumCertificate};
 use quorate_types::{ReplicaIndex, View};
 
-/// Hides locks.
+/// An adversary that makes one replica lock on a block and hides the certificate from the rest.
 #[derive(Debug)]
 pub(super) struct HiddenLock {
     signer: Signer,
     stream: Stream,
     view: View,
     victim: Option<ReplicaIndex>,
-    /// Who gets the proposal: with the adversary itself a quorum.
+    /// The peers that receive the proposal. Together with the adversary they form a quorum.
     shown: BTreeSet<ReplicaIndex>,
 }
 
@@ -56,7 +56,7 @@ impl Behaviour for HiddenLock {
                 let genesis = QuorumCertificate::genesis(&self.signer.config.committee);
                 vec![Message::Timeout(self.signer.timeout(timeout.view, genesis, timeout.entry))]
             }
-            // Certificates would show what it hides.
+            // Sending certificates would reveal the hidden lock.
             Message::Certificates(_) => Vec::new(),
             honest @ (Message::Commands(_)
             | Message::BlockRequest(_)

@@ -1,8 +1,8 @@
-//! An adversary that gives each view up before it begins: its timeout brings the certificate by which the view is entered, so
-//! that many a peer hears it before it hears the leader.
+//! An adversary that sends a timeout for each view before the view starts. The timeout carries the
+//! certificate that starts the view, so many peers receive it before the leader's proposal.
 //!
-//! Else it behaves as an honest replica that keeps its votes to itself. Invariant: all that it sends is valid, and it gives up
-//! no view that was not reached by a quorum.
+//! It also withholds its votes, and is otherwise honest. Invariant: all its messages are valid, and it only
+//! times out views that a quorum has reached.
 
 use super::{
     memory::{HeardTimeouts, Memory},
@@ -12,7 +12,7 @@ use super::{
 use quorate_consensus::{Message, QuorumCertificate, SignedTimeoutView, TimeoutCertificate};
 use quorate_types::{ReplicaIndex, View};
 
-/// Gives up first.
+/// An adversary that times out each view before any other replica does.
 #[derive(Debug)]
 pub(super) struct Impatient {
     signer: Signer,
@@ -26,7 +26,8 @@ impl Impatient {
         Self { signer, memory: Memory::default(), given_up: View::ZERO, extra: Vec::new() }
     }
 
-    /// The certificate of the newest view that others gave up, if they are enough with itself.
+    /// Returns the timeout certificate of the latest view with timeouts, if the received timeouts plus its
+    /// own form a quorum.
     fn timed_out(&self) -> Option<TimeoutCertificate> {
         let HeardTimeouts { view, signed: mut timeouts, highest: high_qc } = self.memory.newest_timeouts()?;
         let own = self.signer.timeout(view, high_qc.clone(), None);
@@ -40,7 +41,7 @@ impl Impatient {
         (timeouts.len() >= quorum).then_some(TimeoutCertificate { view, timeouts, high_qc })
     }
 
-    /// Gives up the view that these certificates lead to, unless it did so before.
+    /// Broadcasts a timeout for the view that these certificates start, unless it already has.
     fn give_up(&mut self, high_qc: QuorumCertificate, entry: Option<TimeoutCertificate>) {
         let view = entry.as_ref().map_or(high_qc.view, |entry| entry.view).next();
         if view > self.given_up {

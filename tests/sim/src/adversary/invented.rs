@@ -1,15 +1,15 @@
-//! Commands that an adversary makes up.
+//! Generates fabricated commands for adversaries.
 //!
-//! It decides nothing about where they go. Invariant: an adversary invents few commands and then repeats them,
-//! so that the cluster can come to rest.
+//! The caller decides where to send them. Invariant: an adversary generates a few commands and then repeats
+//! them, so the cluster can become idle.
 
 use crate::rng::Stream;
 use quorate_consensus::Command;
 
-/// How many commands one adversary invents.
+/// The maximum number of distinct commands that one adversary fabricates.
 const MOST_INVENTED: usize = 10;
 
-/// Makes commands up.
+/// A generator of fabricated commands.
 #[derive(Debug, Default)]
 pub(super) struct Inventor {
     invented: Vec<Command>,

@@ -1,8 +1,12 @@
-//! An adversary that reports what nobody saw: for each window that others report, one or two reports of its own, of any
-//! size; that endorses plans and heads which nobody derived, or others' digests without knowing their bytes; and that hands in
-//! operators' requests and receipts in its own name, and those of others with a changed byte.
+//! An adversary that attacks the control cycle:
 //!
-//! In consensus it is honest. Invariant: its reports carry its own valid signature.
+//! - For each window that other replicas report, it sends one or two fabricated reports with arbitrary
+//!   values.
+//! - It endorses plans and heads that no replica derived, and copies other replicas' digests without having
+//!   the signed bytes.
+//! - It resubmits operator requests and receipts, either signed with its own key or with one byte changed.
+//!
+//! It follows the consensus protocol. Invariant: its reports are validly signed.
 
 use super::{
     puppeteer::{Addressed, Behaviour},
@@ -20,16 +24,16 @@ use quorate_knowledge::{
 };
 use quorate_types::{Digest, Envelope, ReplicaIndex, UnixMillis, WindowIndex, pae};
 
-/// How many requests and receipts it forges.
+/// The maximum number of requests and receipts that it forges.
 const MOST_FORGED: u32 = 40;
 
-/// Lies about what it saw.
+/// An adversary that sends fabricated reports and endorsements.
 #[derive(Debug)]
 pub(super) struct LyingReporter {
     signer: Signer,
     stream: Stream,
     newest: Option<WindowIndex>,
-    /// How many requests and receipts it still forges.
+    /// The number of requests and receipts that it may still forge.
     left: u32,
     extra: Vec<Addressed>,
 }
@@ -63,7 +67,8 @@ impl LyingReporter {
 }
 
 impl LyingReporter {
-    /// The same body signed by itself, or the same envelope with one bit changed, as either kind of command.
+    /// Broadcasts a forgery of the envelope, as either an operator request or a receipt. The forgery is the
+    /// same body signed by this replica, or the same envelope with one bit flipped.
     fn forge(&mut self, envelope: &[u8]) {
         if self.left == 0 {
             return;

@@ -1,9 +1,12 @@
-//! An adversary that answers fetches with lies: heights that it has not, chains with holes, wrong certificates, answers
-//! without end; and that claims what nobody asked. Of states it lies too: it signs others than its own, gives false
-//! chunks, says that blocks or states are gone, those that it was asked for or others, with old checkpoints and
-//! with forged ones, and spreads checkpoints of another state that it signed in everybody's name.
+//! An adversary that attacks block sync and state transfer.
 //!
-//! In voting for blocks it is honest. Invariant: nothing of its own making has a certificate.
+//! It answers block requests with heights it does not have, chains with gaps, wrong certificates and
+//! oversized responses, and it sends unsolicited responses. It also signs checkpoints of a false state,
+//! serves false chunks, and broadcasts false checkpoints with its own signature in every replica's name. It
+//! claims that blocks or snapshots were pruned, for the current request or an earlier one, and attaches an
+//! old or forged checkpoint.
+//!
+//! It votes for blocks honestly. Invariant: nothing that it fabricates has a valid certificate.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -20,23 +23,23 @@ use quorate_consensus::{
 };
 use quorate_types::{Digest, InclusionProof, ReplicaIndex, View};
 
-/// The longest chain that it makes up: more than an answer may have.
+/// The length of the longest fabricated chain, which exceeds the limit for one response.
 const LONG: usize = 200;
 
-/// How many certified checkpoints it remembers, to name old ones.
+/// The number of certified checkpoints that it keeps for replaying later.
 const REMEMBERED_CHECKPOINTS: usize = 8;
 
-/// Lies about blocks.
+/// An adversary that serves invalid blocks, checkpoints and snapshot chunks.
 #[derive(Debug)]
 pub(super) struct LyingSyncPeer {
     signer: Signer,
     stream: Stream,
     memory: Memory,
     inventor: Inventor,
-    /// The newest answer that its core gave: the truth to distort.
+    /// The latest honest response from its core, used for unsolicited responses.
     truth: Option<BlockResponse>,
     checkpoints: VecDeque<StableCheckpoint>,
-    /// What it was asked for before.
+    /// The previous request that it answered with `Gone`.
     asked: Option<Asked>,
     extra: Vec<Addressed>,
 }
@@ -69,7 +72,8 @@ impl LyingSyncPeer {
         vec![BlockResponse { blocks, tip }]
     }
 
-    /// A chain of its own blocks from genesis or from where the asker is, each on a certificate without a quorum.
+    /// Fabricates a chain that starts at genesis or at the requester's height. Each block extends a
+    /// certificate that lacks a quorum.
     fn invented(&mut self, request: &BlockRequest) -> BlockResponse {
         let mut justify = QuorumCertificate::genesis(&self.signer.config.committee);
         if self.stream.chance(500) {
@@ -102,7 +106,7 @@ impl LyingSyncPeer {
         }
     }
 
-    /// A checkpoint that was certified some time, as it is or with something changed.
+    /// Returns a previously certified checkpoint, either unchanged or with one part corrupted.
     fn checkpoint(&mut self) -> Option<StableCheckpoint> {
         let known = self.checkpoints.len();
         let mut checkpoint = self.checkpoints.get(self.stream.index(known.max(1)))?.clone();
@@ -117,7 +121,7 @@ impl LyingSyncPeer {
         Some(checkpoint)
     }
 
-    /// Says that this is gone, or what it was asked for before.
+    /// Replies that the requested data, or the data of the previous request, has been pruned.
     fn gone(&mut self, from: ReplicaIndex, asked: Asked) {
         let before = self.asked.replace(asked).filter(|_| self.stream.chance(300));
         if let Some(checkpoint) = self.checkpoint() {
@@ -126,7 +130,7 @@ impl LyingSyncPeer {
         }
     }
 
-    /// Another state than the one that a peer names, in its own name.
+    /// Sometimes broadcasts a vote for the same checkpoint as a peer's, but with a different state.
     fn contradict(&mut self, checkpoint: &Checkpoint) {
         let other = Checkpoint { state: false_state().id(), ..*checkpoint };
         let vote = self.signer.checkpoint(other);
@@ -135,7 +139,7 @@ impl LyingSyncPeer {
         }
     }
 
-    /// A checkpoint at a block that is committed, of another state, with its own signature for a quorum's.
+    /// Forges a checkpoint of a false state at a committed block, using its own signature for every signer.
     fn forged(&self, committed: CommittedBlock) -> StableCheckpoint {
         let CommittedBlock { block, certificate: qc } = committed;
         let (height, view, block) = (block.height(), block.view(), block.id());
@@ -146,7 +150,8 @@ impl LyingSyncPeer {
         StableCheckpoint { certificate, qc }
     }
 
-    /// Chunks of another state, with a proof of another place or of a tree of its own.
+    /// Builds chunks of a false state, with an inclusion proof for the wrong index or from a fabricated
+    /// Merkle tree.
     fn false_chunks(&mut self, request: &ChunkRequest) -> Message {
         let ChunkRequest { height, root, first } = *request;
         let bytes: Arc<[u8]> = vec![7; self.stream.index(300)].into();

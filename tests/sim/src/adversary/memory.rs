@@ -1,7 +1,7 @@
-//! What an adversary remembers of what it heard, and how much it may still add.
+//! An adversary's history of received messages, and its budget for extra messages.
 //!
-//! It makes no message. Invariant: it keeps a bounded number of messages, and an adversary that adds to a run adds
-//! a bounded number, so that the cluster can come to rest.
+//! This module sends nothing. Invariant: both the history and the number of extra messages per run are
+//! bounded, so the cluster can become idle.
 
 use std::collections::VecDeque;
 
@@ -10,27 +10,27 @@ use crate::rng::Stream;
 use quorate_consensus::{Message, QuorumCertificate, SignedTimeoutView, Timeout, Vote};
 use quorate_types::View;
 
-/// How many messages are remembered.
+/// The maximum number of messages in the history.
 const MOST_REMEMBERED: usize = 256;
 
-/// How many messages one adversary adds in a run.
+/// The maximum number of extra messages that one adversary sends in a run.
 const MOST_ADDED: u64 = 600;
 
-/// The newest messages that an adversary heard.
+/// The messages that an adversary received most recently.
 #[derive(Debug)]
 pub(super) struct Memory {
     heard: VecDeque<Message>,
     left: u64,
 }
 
-/// The timeouts of one view, as they were heard.
+/// The timeout messages received for one view.
 #[derive(Clone, Debug)]
 pub(super) struct HeardTimeouts {
-    /// The view.
+    /// The view that timed out.
     pub(super) view: View,
-    /// One a sender, in their order.
+    /// One signed timeout per sender, sorted by sender.
     pub(super) signed: Vec<SignedTimeoutView>,
-    /// The highest certificate in them.
+    /// The highest quorum certificate in these timeouts.
     pub(super) highest: QuorumCertificate,
 }
 
@@ -48,7 +48,8 @@ impl Memory {
         }
     }
 
-    /// Whether it may add a message now: seldom, and not for ever.
+    /// Returns whether to send an extra message now: true with probability `per_mille` until the budget is
+    /// used up.
     pub(super) const fn may_add(&mut self, stream: &mut Stream, per_mille: u64) -> bool {
         let yes = self.left > 0 && stream.chance(per_mille);
         if yes {
@@ -73,13 +74,13 @@ impl Memory {
             .filter_map(|message| if let Message::Timeout(timeout) = message { Some(timeout) } else { None })
     }
 
-    /// Any vote that it heard.
+    /// Returns a random vote from the history.
     pub(super) fn any_vote(&self, stream: &mut Stream) -> Option<Vote> {
         let votes = self.votes().count();
         (votes > 0).then(|| stream.index(votes)).and_then(|place| self.votes().nth(place)).cloned()
     }
 
-    /// The votes that it heard for the same block in the same view, one a voter, in the order of voters.
+    /// Collects the received votes for the same block and view as `like`, one per voter, sorted by voter.
     pub(super) fn votes_like(&self, like: &Vote) -> QuorumCertificate {
         let same =
             |vote: &&Vote| (vote.view, vote.height, vote.block) == (like.view, like.height, like.block);
@@ -90,7 +91,8 @@ impl Memory {
         QuorumCertificate { view: like.view, height: like.height, block: like.block, signatures }
     }
 
-    /// The certificate of what a vote is for, once those that it heard and its own are a quorum.
+    /// Returns a certificate for the block that `vote` supports, if the received votes plus the adversary's
+    /// vote form a quorum.
     pub(super) fn certified(&self, vote: &Vote, signer: &Signer) -> Option<QuorumCertificate> {
         let mut certificate = self.votes_like(vote);
         let own = signer.vote(vote.view, vote.height, vote.block);
@@ -100,7 +102,7 @@ impl Memory {
         (certificate.signatures.len() >= quorum).then_some(certificate)
     }
 
-    /// The timeouts of the newest view of which it heard any.
+    /// Returns the received timeouts of the latest view that has any.
     pub(super) fn newest_timeouts(&self) -> Option<HeardTimeouts> {
         let view = self.timeouts().map(|timeout| timeout.view).max()?;
         let newest = || self.timeouts().filter(|timeout| timeout.view == view);

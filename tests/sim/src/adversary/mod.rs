@@ -1,8 +1,8 @@
-//! Byzantine replicas: one behaviour per file, each with its real key.
+//! Byzantine replicas, one behaviour per file. Each holds a valid replica key.
 //!
-//! They may do anything but forge others' signatures, and they hear of each other through a mark on their
-//! letters. Invariant: an adversary sends a bounded number of messages that no honest replica would, and invents a
-//! bounded number of commands, so that the cluster can come to rest.
+//! An adversary may do anything except forge another replica's signature. Adversaries coordinate through a
+//! mark on their messages. Invariant: an adversary sends a bounded number of dishonest messages and
+//! fabricates a bounded number of commands, so the cluster can become idle.
 
 mod delaying_leader;
 mod double_voter;
@@ -66,73 +66,74 @@ use quorate_types::{Protocol, ReplicaIndex};
 pub use reporting::reporting;
 pub use twin::{Side, Sides};
 
-/// A Byzantine replica. Time is in milliseconds.
+/// A Byzantine replica. All times are in milliseconds.
 pub trait Adversary: fmt::Debug {
-    /// A letter arrived.
+    /// Handles an incoming message.
     fn receive(&mut self, now_ms: u64, letter: Letter);
-    /// Somebody hands a command in, who takes it for an honest replica.
+    /// Handles a command from a client that assumes this replica is honest.
     fn submit(&mut self, now_ms: u64, command: &Command);
-    /// A link came up.
+    /// Handles a new connection to `peer`.
     fn connected(&mut self, now_ms: u64, peer: ReplicaIndex);
-    /// Its own time has come.
+    /// Handles the expiry of the adversary's timer.
     fn timer(&mut self, now_ms: u64);
-    /// When its own time comes.
+    /// Returns the time at which the adversary's timer next expires.
     fn next_wake_ms(&self) -> Option<u64>;
-    /// What it sends, in order.
+    /// Takes the outgoing messages, in send order.
     fn letters(&mut self) -> Vec<Letter>;
 }
 
-/// The kinds of adversaries.
+/// The Byzantine behaviours that the simulator implements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum AdversaryKind {
-    /// Says nothing
+    /// Sends no messages
     Silent,
     /// Proposes two blocks for each view that it leads
     EquivocatingLeader,
-    /// Votes for everything and for nothing that exists
+    /// Votes for every proposed block, and for blocks that do not exist
     DoubleVoter,
-    /// Proposes as late as it can
+    /// Delays its proposals until about the view timeout
     DelayingLeader,
-    /// Keeps its votes to itself
+    /// Withholds its votes
     VoteWithholder,
-    /// Talks to whom it likes
+    /// Sends messages to a random subset of its peers
     SelectiveSender,
-    /// Says again what it heard, elsewhere and otherwise
+    /// Replays received messages, to other peers and in other contexts
     Replayer,
     /// Forges signatures and certificates
     Forger,
-    /// Makes one honest replica lock alone
+    /// Makes a single honest replica lock on a block
     HiddenLock,
-    /// Floods its peers with views and heights far ahead
+    /// Floods its peers with messages for far-future views and heights
     Flooder,
-    /// Lies about blocks to who fetches
+    /// Answers block requests with invalid blocks
     LyingSyncPeer,
-    /// Gives who fetches one block at a time
+    /// Answers block requests with one block at a time
     DrippingSyncPeer,
-    /// Reports what nobody saw, twice and differently, and endorses what nobody derived
+    /// Sends fabricated and conflicting reports, and endorses plans that no replica derived
     LyingReporter,
-    /// Changes single bytes of what it says
+    /// Corrupts single bytes of its messages
     Mutator,
-    /// Proposes on old certificates
+    /// Proposes blocks that extend old certificates
     StaleProposer,
-    /// Takes the first block it hears of for genesis; in PBFT, leaves one replica's commands out
+    /// Treats the first block it receives as genesis; in PBFT, omits one replica's commands
     FalseGenesis,
-    /// Gives every view up before it begins
+    /// Sends a timeout for every view before the view starts
     Impatient,
-    /// Accuses honest replicas of offences
+    /// Submits false evidence against honest replicas
     FalseAccuser,
-    /// Is two honest replicas with one key, each talking to a part of the committee
+    /// Runs two honest replicas with one key, each connected to part of the committee
     Twin,
-    /// Orders one command of each submitter at a time, and many of its own
+    /// Orders one command per submitter at a time, plus many self-generated commands
     ThrottlingLeader,
-    /// Orders no command of one submitter
+    /// Never orders the commands of one submitter
     CensoringLeader,
     /// Orders the large commands of its batches, and leaves the tiny ones waiting
     HoardingLeader,
 }
 
 impl AdversaryKind {
-    /// Those that random seeds draw. The unfair leaders need a load, which only stress scenarios have.
+    /// The kinds that random scenarios choose from. The unfair leaders are excluded because they need client
+    /// load, which only stress scenarios have.
     pub const ALL: [Self; 19] = [
         Self::Silent,
         Self::EquivocatingLeader,
@@ -156,7 +157,8 @@ impl AdversaryKind {
     ];
 }
 
-/// An adversary of this kind. `sides` says with which side of a twin each replica talks when.
+/// Creates an adversary of the given kind. For a twin, `sides` specifies which side each replica is connected
+/// to over time.
 #[must_use]
 pub fn adversary(kind: AdversaryKind, config: Config, sides: &Sides, stream: Stream) -> Box<dyn Adversary> {
     let signer = Signer::new(config.clone());

@@ -1,8 +1,8 @@
-//! An adversary that changes single bits in the encoding of what it says, and signs some of it anew; and in what it heard
-//! from others, which it passes on.
+//! An adversary that flips single bits in its encoded messages and re-signs some of them. It also forwards
+//! mutated copies of messages that it receives.
 //!
-//! What no longer decodes is not sent: links drop it. Invariant: each mutated message differs from the honest one in
-//! what a receiver decodes.
+//! A mutation that no longer decodes is not sent, because the transport would drop it. Invariant: each
+//! mutated message decodes to a different value than the original.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::sync::Arc;
@@ -16,20 +16,21 @@ use crate::rng::Stream;
 use quorate_consensus::{Message, Proposal, Timeout, Vote, certify::Endorsement};
 use quorate_types::ReplicaIndex;
 
-/// How many bytes are tried until one gives a message that decodes.
+/// The maximum number of attempts to find a mutation that still decodes.
 const TRIES: usize = 8;
 
-/// Of a thousand messages, so many leave mutated.
+/// The probability, per mille, that an outgoing message is mutated.
 const MUTATED_PER_MILLE: u64 = 400;
 
-/// Of a thousand letters that it hears, so many are passed on mutated.
+/// The probability, per mille, that a received message is mutated and forwarded.
 const PASSED_ON_PER_MILLE: u64 = 50;
 
-/// So many messages with commands are mutated. Each makes new commands, which honest replicas pass on: in a large committee every
-/// one of them would come back often enough to make the next, and the cluster would never rest.
+/// The maximum number of `Commands` messages to mutate. Each mutation creates new commands, which honest
+/// replicas forward. In a large committee each would return often enough to trigger another mutation, and the
+/// cluster would never become idle.
 const MOST_WITH_COMMANDS: usize = 64;
 
-/// Changes single bits of what it says and hears.
+/// An adversary that flips single bits in the messages it sends and forwards.
 #[derive(Debug)]
 pub(super) struct Mutator {
     signer: Signer,
@@ -64,7 +65,7 @@ impl Mutator {
         self.mutated(message)
     }
 
-    /// The message with a valid signature of its own under what it says now.
+    /// Re-signs a mutated message with the adversary's key, so that the signature is valid.
     fn signed_anew(&self, message: Message) -> Message {
         match message {
             Message::Proposal(Proposal { block, entry, .. }) => {

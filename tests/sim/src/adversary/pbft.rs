@@ -1,6 +1,8 @@
-//! What adversaries do in a committee that agrees by PBFT, in the place of what their kind does to either HotStuff.
+//! PBFT versions of the adversaries. In a PBFT committee they replace the behaviours written for the two
+//! HotStuff variants.
 //!
-//! Else they behave as honest replicas. Invariant: each forges no more than its kind does there, and adds a bounded number of messages.
+//! They are otherwise honest. Invariant: each forges no more than its HotStuff counterpart, and sends a
+//! bounded number of extra messages.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,34 +23,35 @@ use quorate_consensus::{
 };
 use quorate_types::{Digest, Height, ReplicaIndex, View};
 
-/// Of a thousand letters that it hears, so many make it add something.
+/// The probability, per mille, that a received message triggers an extra message.
 const ADDED_PER_MILLE: u64 = 200;
 
-/// What one of them does.
+/// An attack on PBFT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Trick {
-    /// Proposes two blocks in each slot, and votes for whichever its hearer was shown.
+    /// Proposes two blocks in each slot, and sends each peer a vote for the block that peer received.
     TwoProposals,
-    /// Votes for everything and for nothing that exists.
+    /// Votes for every proposed block, and for blocks that do not exist.
     TwoVotes,
-    /// Lets one honest replica decide alone, and denies in view changes all that it knows.
+    /// Lets a single honest replica commit, and omits all prepared and decided blocks from its view changes.
     HiddenCommit,
-    /// Begins views with the view changes of those who know least, and proposes other blocks than it must.
+    /// Starts new views with the least up-to-date view changes, and proposes other blocks than the protocol
+    /// requires.
     StaleView,
-    /// Asks for every view before it begins, and keeps its votes.
+    /// Sends a view change for every view before it starts, and withholds its votes.
     Impatience,
     /// Forges votes and certificates.
     Forgery,
-    /// Floods its peers with views and heights far ahead.
+    /// Floods its peers with messages for far-future views and heights.
     Flood,
-    /// Says again what it heard, in another phase or slot.
+    /// Replays received messages in another phase or slot.
     Replay,
-    /// Leaves out the commands of one replica when it is the primary.
+    /// Omits the commands of one replica when it is the primary.
     Omission,
 }
 
 impl Trick {
-    /// What an adversary of this kind does here; `None`: the same as in either HotStuff.
+    /// Returns the PBFT attack for this kind of adversary, or `None` if it behaves as it does under HotStuff.
     pub(super) const fn of(kind: AdversaryKind) -> Option<Self> {
         match kind {
             AdversaryKind::EquivocatingLeader => Some(Self::TwoProposals),
@@ -77,7 +80,7 @@ impl Trick {
     }
 }
 
-/// An adversary with one trick.
+/// An adversary that carries out one attack on PBFT.
 #[derive(Debug)]
 pub(super) struct PbftTraitor {
     trick: Trick,
@@ -85,15 +88,16 @@ pub(super) struct PbftTraitor {
     stream: Stream,
     memory: Memory,
     inventor: Inventor,
-    /// The other block of each slot in which it proposed, and who was shown it.
+    /// For each slot in which it proposed, the conflicting proposal and the peers that received only that
+    /// one.
     others: BTreeMap<(View, Height), (PrePrepare, Vec<ReplicaIndex>)>,
-    /// Each replica's newest view change.
+    /// The latest view change from each replica.
     changes: BTreeMap<ReplicaIndex, ViewChange>,
     victim: (View, Option<ReplicaIndex>),
     asked: View,
-    /// The commands that it leaves out.
+    /// The digests of the commands that it omits.
     left_out: BTreeSet<Digest>,
-    /// The newest proposal for each height that it heard.
+    /// The latest proposed block received for each height.
     heard: BTreeMap<Height, Arc<Block>>,
     extra: Vec<Addressed>,
 }
@@ -116,7 +120,7 @@ impl PbftTraitor {
         }
     }
 
-    /// Another block for the slot, the same whenever it is asked for.
+    /// Returns a conflicting proposal for the same slot. Repeated calls return the same one.
     fn other(&mut self, first: &PrePrepare) -> PrePrepare {
         let slot = (first.prepare.view, first.prepare.height);
         if let Some((other, _)) = self.others.get(&slot) {
@@ -169,7 +173,7 @@ impl PbftTraitor {
         if self.stream.chance(500) { vec![also, message] } else { vec![message, also] }
     }
 
-    /// As if it had never decided anything.
+    /// Builds a view change that claims no block was ever prepared or decided.
     fn ignorant(&self, view: View) -> ViewChange {
         let decided = QuorumCertificate::genesis(&self.signer.config.committee);
         self.signer.view_change(view, decided, None)
@@ -185,7 +189,7 @@ impl PbftTraitor {
                 if self.victim.1 == Some(to) { vec![message] } else { Vec::new() }
             }
             PbftMessage::ViewChange(change) => vec![PbftMessage::ViewChange(self.ignorant(change.view))],
-            // Where it stands would show what it hides.
+            // Sending its status or decided blocks would reveal the hidden commit.
             PbftMessage::Status(_) | PbftMessage::Decided(_) => Vec::new(),
             PbftMessage::PrePrepare(_)
             | PbftMessage::Prepare(_)
@@ -209,7 +213,7 @@ impl PbftTraitor {
         {
             let below = honest.block.height().previous().and_then(|below| self.heard.get(&below)).cloned();
             let other = match below.filter(|_| self.stream.chance(500)) {
-                // Whoever is behind may not know yet that this height is decided.
+                // A lagging replica may not have learned yet that this height is decided.
                 Some(block) => {
                     let prepare = Vote { height: block.height(), ..honest.prepare.clone() };
                     self.other(&PrePrepare { block, prepare })
@@ -221,7 +225,7 @@ impl PbftTraitor {
         vec![message]
     }
 
-    /// The view that it is to begin, with the view changes of those who know least.
+    /// Builds the `NewView` message for a view that it leads from the least up-to-date view changes.
     fn of_the_ignorant(&mut self, view: View) -> PbftMessage {
         let mut changes: Vec<_> =
             self.changes.values().filter(|change| change.view == view).cloned().collect();
@@ -253,7 +257,8 @@ impl PbftTraitor {
         }
     }
 
-    /// The next view that it leads, begun with view changes that it signed in others' names; a proposal in it goes to all.
+    /// Builds a `NewView` for the next view that it leads, from view changes that it signed in other
+    /// replicas' names. Also broadcasts a proposal in that view.
     fn forged_view(&mut self, view: View) -> PbftMessage {
         let size = self.signer.config.committee.size();
         let mut next = view.next();
@@ -278,7 +283,8 @@ impl PbftTraitor {
         new_view
     }
 
-    /// A view change that names an invented block as prepared, with its own signature for a quorum's.
+    /// Builds a view change that claims a fabricated block was prepared, using its own signature for every
+    /// signer.
     fn with_forged_block(&mut self, view: View, height: Height) -> ViewChange {
         let known = self.changes.values().map(|change| change.decided.clone());
         let genesis = QuorumCertificate::genesis(&self.signer.config.committee);
@@ -307,7 +313,7 @@ impl PbftTraitor {
         }
     }
 
-    /// Something that it heard, as it was or with its signature under something else.
+    /// Returns a received message, either unchanged or with its signature attached to different content.
     fn replayed(&mut self) -> Option<PbftMessage> {
         let Message::Pbft(heard) = self.memory.any(&mut self.stream)? else { return None };
         Some(match (heard, self.stream.below(5)) {
@@ -327,7 +333,7 @@ impl PbftTraitor {
         })
     }
 
-    /// What it adds when it hears something.
+    /// Queues the extra message, if any, that this attack sends in reply to `message`.
     fn add(&mut self, from: ReplicaIndex, message: &Message) {
         let vote = if let Message::Pbft(
             PbftMessage::Prepare(vote)
@@ -358,7 +364,7 @@ impl Behaviour for PbftTraitor {
         if let Message::Commands(commands) = message
             && self.trick == Trick::Omission
         {
-            // What its core has never heard of, that never proposes.
+            // The core cannot propose a command that it never received.
             if self.signer.peers().first() == Some(&from) {
                 self.left_out.extend(commands.iter().map(Command::digest));
             }

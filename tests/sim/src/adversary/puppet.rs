@@ -1,11 +1,12 @@
-//! An honest core without a journal, whose messages an adversary distorts.
+//! An honest consensus core without a journal. An adversary wraps it and tampers with its messages.
 //!
-//! It never restarts and answers no fetch from a journal. Invariant: it says only what an honest replica would.
+//! It never restarts and serves no blocks from a journal. Invariant: it only sends messages that an honest
+//! replica would send.
 
 use quorate_consensus::{CommittedBlock, Config, Core, Input, Message, Output, Recovery};
 use quorate_types::{Millis, ReplicaIndex};
 
-/// The core of an adversary.
+/// The honest consensus core inside an adversary.
 #[derive(Debug)]
 pub(super) struct Puppet {
     core: Core,
@@ -23,7 +24,7 @@ impl Puppet {
         self.core.enable_suspicions();
     }
 
-    /// Gives it an input. What it refuses is no concern of an adversary.
+    /// Passes an input to the core, ignoring any error.
     pub(super) fn handle(&mut self, now_ms: u64, input: Input) {
         let _refused = self.core.handle(Millis::new(now_ms), input).is_err();
     }
@@ -32,12 +33,12 @@ impl Puppet {
         self.core.next_timeout().map(Millis::as_millis)
     }
 
-    /// The blocks that were committed since it was asked last.
+    /// Takes the blocks committed since the last call.
     pub(super) fn committed(&mut self) -> Vec<CommittedBlock> {
         std::mem::take(&mut self.committed)
     }
 
-    /// What an honest replica would send now, to whom.
+    /// Takes the messages that an honest replica would send now, each with its recipient.
     pub(super) fn messages(&mut self) -> Vec<(ReplicaIndex, Message)> {
         let mut messages = Vec::new();
         while let Some(output) = self.core.poll_output() {

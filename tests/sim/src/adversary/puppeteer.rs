@@ -1,8 +1,8 @@
-//! An adversary that is an honest replica but for one [`Behaviour`]: what it keeps from its own core, what it says
-//! instead, what it adds and how long it waits.
+//! An adversary made of an honest core and one [`Behaviour`]. The behaviour filters incoming messages, and
+//! replaces, adds or delays outgoing ones.
 //!
-//! It judges nothing and knows no behaviour. Invariant: with a behaviour that changes nothing, it is an honest
-//! replica without a journal.
+//! This module contains no attack logic. Invariant: with the default behaviour it is an honest replica
+//! without a journal.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -11,46 +11,47 @@ use crate::letter::{Letter, Words};
 use quorate_consensus::{Command, CommittedBlock, Config, Input, Message, certify::Endorsement};
 use quorate_types::ReplicaIndex;
 
-/// Words and for whom.
+/// An outgoing message and its recipient.
 pub(super) type Addressed = (ReplicaIndex, Words);
 
-/// In what an adversary differs from an honest replica. All defaults are honest.
+/// The hooks through which an adversary deviates from the protocol. The default implementations are honest.
 pub(super) trait Behaviour: fmt::Debug {
-    /// Sees a letter first; says whether its core shall have it.
+    /// Inspects an incoming message and returns whether to pass it on to the core.
     fn hears(&mut self, _from: ReplicaIndex, _message: &Message) -> bool {
         true
     }
 
-    /// Hears an endorsement. Without a control cycle of its own it endorses nothing.
+    /// Inspects an incoming endorsement. An adversary runs no control cycle, so by default it endorses
+    /// nothing.
     fn hears_endorsement(&mut self, _endorsement: &Endorsement) {}
 
-    /// Its core committed a block.
+    /// Handles a block that the core committed.
     fn commits(&mut self, _committed: CommittedBlock) {}
 
-    /// What it sends instead of an honest message.
+    /// Returns the messages to send in place of an honest message.
     fn says(&mut self, _to: ReplicaIndex, message: Message) -> Vec<Message> {
         vec![message]
     }
 
-    /// What else it sends now.
+    /// Takes the extra messages to send now.
     fn adds(&mut self) -> Vec<Addressed> {
         Vec::new()
     }
 
-    /// How long it holds words back, in milliseconds.
+    /// Returns how long to delay an outgoing message, in milliseconds.
     fn holds_ms(&mut self, _words: &Words) -> u64 {
         0
     }
 }
 
-/// An honest core and the behaviour that leads it.
+/// An honest core combined with a Byzantine behaviour that tampers with its messages.
 #[derive(Debug)]
 pub(super) struct Puppeteer<B> {
     me: ReplicaIndex,
     puppet: Puppet,
     behaviour: B,
     now_ms: u64,
-    /// Messages that are held back, by the time at which they leave and the order of their making.
+    /// Delayed messages, keyed by send time and sequence number.
     held: BTreeMap<(u64, u64), Addressed>,
     made: u64,
 }

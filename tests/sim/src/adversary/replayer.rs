@@ -1,8 +1,8 @@
-//! An adversary that says again what it heard: later, to others, and with signatures moved to another view, height,
-//! phase, epoch, cluster or protocol; endorsements moved to another subject or signer; commands that were ordered before
-//! in the blocks of its own.
+//! An adversary that replays received messages later and to other peers. It also reuses signatures for
+//! another view, height, phase, epoch, cluster or protocol, changes the subject or signer of endorsements,
+//! and puts already ordered commands into its blocks.
 //!
-//! Else it behaves as an honest replica. Invariant: it signs for other domains with its own key only.
+//! It is otherwise honest. Invariant: signatures for other domains are made with its own key only.
 
 use std::sync::Arc;
 
@@ -18,23 +18,23 @@ use quorate_consensus::{
 };
 use quorate_types::{Digest, ReplicaIndex, Signature};
 
-/// Of a thousand letters that it hears, so many make it replay something.
+/// The probability, per mille, that a received message triggers a replay.
 const REPLAYS_PER_MILLE: u64 = 300;
 
-/// Of a thousand of its blocks, so many have commands that were ordered before.
+/// The probability, per mille, that a block it proposes contains already ordered commands.
 const ORDERED_AGAIN_PER_MILLE: u64 = 300;
 
-/// How many commands it remembers.
+/// The maximum number of commands that it stores for replay.
 const MOST_COMMANDS: usize = 64;
 
-/// Says again what it heard.
+/// An adversary that replays received messages.
 #[derive(Debug)]
 pub(super) struct Replayer {
     signer: Signer,
     stream: Stream,
     memory: Memory,
     commands: Vec<Command>,
-    /// The newest proposal of its core and what it made of it.
+    /// The core's latest proposal and the modified version that was sent.
     made: Option<(Proposal, Proposal)>,
     extra: Vec<Addressed>,
 }
@@ -56,7 +56,7 @@ impl Replayer {
         }
     }
 
-    /// The proposal with commands that were ordered before, the same to all.
+    /// Sometimes adds already ordered commands to the proposal. Every peer receives the same result.
     fn with_commands_again(&mut self, honest: &Proposal) -> Proposal {
         if let Some((known, made)) = &self.made
             && known == honest
@@ -88,7 +88,7 @@ impl Replayer {
         }
     }
 
-    /// A vote's signature over another view, height or block.
+    /// Reuses a vote's signature for another view, height or block.
     fn moved(&mut self, vote: &Vote) -> Message {
         Message::Vote(match self.stream.below(3) {
             0 => Vote { view: vote.view.next(), ..vote.clone() },
@@ -97,21 +97,21 @@ impl Replayer {
         })
     }
 
-    /// A vote's signature as that of a timeout.
+    /// Reuses a vote's signature in a timeout.
     fn as_timeout(&self, vote: &Vote) -> Message {
         let Vote { view, voter, signature, .. } = *vote;
         let high_qc = QuorumCertificate::genesis(&self.signer.config.committee);
         Message::Timeout(Timeout { view, high_qc, entry: None, sender: voter, signature })
     }
 
-    /// A timeout's signature as that of a vote for what its highest certificate names.
+    /// Reuses a timeout's signature in a vote for the block of the highest certificate.
     fn timeout_as_vote(&mut self) -> Option<Message> {
         let HeardTimeouts { view, signed, highest } = self.memory.newest_timeouts()?;
         let SignedTimeoutView { signer: voter, signature, .. } = signed[self.stream.index(signed.len())];
         Some(Message::Vote(Vote { view, height: highest.height, block: highest.block, voter, signature }))
     }
 
-    /// Its own timeout, signed for another epoch, cluster, protocol or phase.
+    /// Builds a timeout that this replica signed for another epoch, cluster, protocol or phase.
     fn timeout_signed_elsewhere(&mut self) -> Option<Message> {
         let HeardTimeouts { view, highest, .. } = self.memory.newest_timeouts()?;
         let statement = statements::timeout(&self.signer.config.committee, view, highest.view);
@@ -120,7 +120,7 @@ impl Replayer {
         Some(Message::Timeout(Timeout { signature, ..timeout }))
     }
 
-    /// Its own vote, signed for another epoch, cluster, protocol or phase.
+    /// Builds a vote that this replica signed for another epoch, cluster, protocol or phase.
     fn signed_elsewhere(&mut self, vote: &Vote) -> Message {
         let Vote { view, height, block, .. } = *vote;
         let statement = statements::vote(&self.signer.config.committee, view, height, block);
@@ -139,7 +139,8 @@ impl Replayer {
         self.signer.config.key.sign(&bytes)
     }
 
-    /// Another's endorsement in its own name, or for another number or kind of document.
+    /// Copies another replica's endorsement, possibly changing the signer to this replica and the document's
+    /// number or kind.
     fn moved_endorsement(&mut self, endorsement: &Endorsement) -> Endorsement {
         let mut moved = endorsement.clone();
         match self.stream.below(4) {

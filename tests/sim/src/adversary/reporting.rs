@@ -1,6 +1,7 @@
-//! An adversary that also reports: it copies the first report that it hears on each window, so that nobody sees it lag.
+//! A wrapper that makes an adversary submit reports. It copies the first report it receives for each window,
+//! so the adversary does not appear to lag.
 //!
-//! Invariant: it signs one report on a window.
+//! Invariant: it signs at most one report per window.
 
 use super::Adversary;
 use crate::letter::{Letter, Words};
@@ -16,7 +17,7 @@ struct Reporting {
     newest: Option<WindowIndex>,
 }
 
-/// The same adversary, with reports.
+/// Wraps an adversary so that it also submits reports.
 #[must_use]
 pub fn reporting(inner: Box<dyn Adversary>, config: Config) -> Box<dyn Adversary> {
     Box::new(Reporting { inner, config, newest: None })

@@ -1,6 +1,6 @@
-//! An adversary that talks to some replicas only, to others in each view.
+//! An adversary that sends only to a random subset of its peers, chosen again in each view.
 //!
-//! Whatever it says is honest. Invariant: within one view it has one circle.
+//! Every message it sends is honest. Invariant: the subset is fixed within a view.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use crate::{letter::voted_view, rng::Stream};
 use quorate_consensus::{Message, PbftMessage};
 use quorate_types::{ReplicaIndex, View};
 
-/// Talks to whom it likes.
+/// An adversary that sends only to a random subset of its peers.
 #[derive(Debug)]
 pub(super) struct SelectiveSender {
     signer: Signer,

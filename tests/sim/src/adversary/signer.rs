@@ -1,6 +1,6 @@
-//! What an adversary can sign: anything, with its own key.
+//! Helpers that let an adversary sign arbitrary consensus messages with its key.
 //!
-//! It forges nobody's signature. Invariant: what it signs verifies for its own key and no other.
+//! They forge no signatures. Invariant: every signature verifies against the adversary's key and no other.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use quorate_consensus::{
 };
 use quorate_types::{Height, ReplicaIndex, View};
 
-/// An adversary's place and key.
+/// Signs messages with an adversary's replica index and key.
 #[derive(Clone, Debug)]
 pub(super) struct Signer {
     pub(super) config: Config,
@@ -37,7 +37,7 @@ impl Signer {
         Vote { view, height, block, voter: self.config.me, signature: self.config.key.sign(&statement) }
     }
 
-    /// A prepare, for a committee that agrees by PBFT.
+    /// Signs a PBFT prepare vote.
     pub(super) fn prepare(&self, view: View, height: Height, block: BlockId) -> Vote {
         let statement = statements::prepare(&self.config.committee, view, height, block);
         Vote { view, height, block, voter: self.config.me, signature: self.config.key.sign(&statement) }

@@ -1,13 +1,13 @@
-//! An adversary that hears everything and says nothing: a crashed replica, for ever.
+//! An adversary that ignores all input and sends nothing, like a permanently crashed replica.
 //!
-//! It holds no state. Invariant: no letter of it exists.
+//! It has no state. Invariant: it never sends a message.
 
 use super::Adversary;
 use crate::letter::Letter;
 use quorate_consensus::Command;
 use quorate_types::ReplicaIndex;
 
-/// Says nothing.
+/// An adversary that sends no messages.
 #[derive(Debug)]
 pub(super) struct Silent;
 

@@ -1,9 +1,11 @@
-//! An adversary that proposes on old certificates: the one of genesis, or one that it saw a while ago, with whatever
-//! timeout certificate it has, of this view or of an earlier one, or with one in which it hides what the others know. It also
-//! makes certificates of votes that it heard and of its own, which it keeps to itself, so that nobody else may know them: best of all
-//! one that has a newer rival at its height.
+//! An adversary whose proposals extend old certificates: the genesis certificate or one that it received
+//! earlier. It attaches a timeout certificate of this view or an earlier one, or one that hides the signers'
+//! highest certificate.
 //!
-//! Else it behaves as an honest replica. Invariant: the certificates that it builds on are valid, only old.
+//! It also builds certificates from received votes plus its own withheld vote, so it may be the only replica
+//! that has them. It prefers a certificate that conflicts with a newer one at the same height.
+//!
+//! It is otherwise honest. Invariant: the certificates that it extends are old but valid.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -12,10 +14,10 @@ use crate::rng::Stream;
 use quorate_consensus::{Block, Message, Payload, Proposal, QuorumCertificate, TimeoutCertificate};
 use quorate_types::{Protocol, ReplicaIndex};
 
-/// How many old certificates it keeps.
+/// The maximum number of old certificates that it keeps.
 const MOST_KEPT: usize = 16;
 
-/// Proposes on old certificates.
+/// An adversary whose proposals extend old certificates.
 #[derive(Debug)]
 pub(super) struct StaleProposer {
     signer: Signer,
@@ -23,9 +25,9 @@ pub(super) struct StaleProposer {
     inventor: Inventor,
     memory: Memory,
     certificates: VecDeque<QuorumCertificate>,
-    /// The newest that came with another's proposal.
+    /// The latest timeout certificate received in another replica's proposal.
     entry: Option<TimeoutCertificate>,
-    /// The newest proposal of its core and what it made of it.
+    /// The core's latest proposal and the modified version that was sent.
     made: Option<(Proposal, Proposal)>,
 }
 
@@ -44,10 +46,12 @@ impl StaleProposer {
         }
         let is_chained = self.signer.config.committee.protocol() == Protocol::ChainedHotStuff;
         let entry = match self.stream.below(4) {
-            // There it proves nothing of the justification: only locks speak against the last certificates but one.
+            // In chained HotStuff a timeout certificate does not constrain the parent certificate. Only locks
+            // reject a slightly outdated one.
             _ if is_chained && honest.entry.is_some() => honest.entry.clone(),
             1 => honest.entry.clone(),
-            // Below what an older one proves everybody has committed: nobody would vote there.
+            // Use an older timeout certificate. Anything below the certificate in it is already committed
+            // everywhere and would get no votes.
             2 => self.entry.clone(),
             3 => honest.entry.clone().map(|entry| self.hiding(entry)),
             _ => None,
@@ -64,21 +68,21 @@ impl StaleProposer {
     fn justification(&mut self, entry: Option<&TimeoutCertificate>) -> QuorumCertificate {
         match entry {
             Some(entry) if self.stream.chance(500) => {
-                // What a timeout certificate itself proves is never too old for it.
+                // The quorum certificate inside a timeout certificate is always recent enough for it.
                 self.rival(&entry.high_qc).unwrap_or(&entry.high_qc).clone()
             }
             Some(_) | None => self.certificates[self.stream.index(self.certificates.len())].clone(),
         }
     }
 
-    /// One of the newest certificates but one.
+    /// Returns one of the most recent certificates, excluding the latest.
     fn recent(&mut self) -> QuorumCertificate {
         let older = self.certificates.len().saturating_sub(1);
         let back = self.stream.index(older.clamp(1, 4));
         self.certificates[older.saturating_sub(1 + back)].clone()
     }
 
-    /// An older certificate of the same height.
+    /// Returns a certificate for the same height from an earlier view.
     fn rival(&self, of: &QuorumCertificate) -> Option<&QuorumCertificate> {
         self.certificates.iter().find(|known| known.height == of.height && known.view < of.view)
     }
@@ -93,7 +97,7 @@ impl StaleProposer {
         }
     }
 
-    /// A timeout certificate with the next lower certificate in the place of the highest that its signers named.
+    /// Replaces the highest quorum certificate in a timeout certificate with the next lower one.
     fn hiding(&self, entry: TimeoutCertificate) -> TimeoutCertificate {
         let lower = self.certificates.iter().filter(|known| known.view < entry.high_qc.view);
         let high_qc = lower.max_by_key(|known| known.view).unwrap_or(&entry.high_qc).clone();

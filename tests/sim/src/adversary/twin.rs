@@ -1,38 +1,40 @@
-//! An adversary that is two honest replicas with one key, each of which talks to a part of the committee; who is in which
-//! part changes over time (Bano et al., "Twins: BFT Systems Made Robust", 2021).
+//! An adversary that runs two honest replicas with the same key, each connected to part of the committee. The
+//! partition changes over time (Bano et al., "Twins: BFT Systems Made Robust", 2021).
 //!
-//! It makes no message that an honest replica would not make. Invariant: no replica hears both sides at a time.
+//! It only sends messages that an honest replica would send. Invariant: no replica receives from both sides
+//! at the same time.
 
 use super::{Adversary, puppet::Puppet};
 use crate::letter::{Letter, Words};
 use quorate_consensus::{Command, Config, Input};
 use quorate_types::ReplicaIndex;
 
-/// One of a twin's two sides.
+/// One of the two replica instances that make up a twin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// The one.
+    /// The first instance.
     Left,
-    /// The other.
+    /// The second instance.
     Right,
 }
 
-/// From when on who is in which part: by place, none for those that talk with both, as fellow twins do.
+/// The schedule of partitions: a start time, and for each replica index the side it is connected to. `None`
+/// means both sides, which applies to other twins.
 pub type Sides = Vec<(u64, Vec<Option<Side>>)>;
 
-/// Two honest replicas with one key.
+/// An adversary that runs two honest replicas with the same key.
 #[derive(Debug)]
 pub(super) struct Twin {
     config: Config,
     left: Puppet,
     right: Puppet,
     sides: Sides,
-    /// Which of the partitions holds.
+    /// The index of the current partition in `sides`.
     current: usize,
 }
 
 impl Twin {
-    /// With this place and key; `sides` says who talks with which side when.
+    /// Creates a twin with the index and key in `config`. `sides` is the schedule of partitions.
     #[must_use]
     pub(super) fn new(config: Config, sides: Sides) -> Self {
         let (left, right) = (Puppet::new(config.clone()), Puppet::new(config.clone()));
@@ -48,7 +50,8 @@ impl Twin {
         self.sides.get(self.current + 1).map(|(from_ms, _)| *from_ms)
     }
 
-    /// Enters the next partition when its time has come: whoever changes sides gets a link to the other one.
+    /// Advances to the partition that applies at `now_ms`. A peer that changes sides is connected to its new
+    /// side.
     fn move_on(&mut self, now_ms: u64) {
         while self.next_partition_ms().is_some_and(|from_ms| from_ms <= now_ms) {
             let peers: Vec<_> = self.config.committee.replicas().collect();
@@ -73,7 +76,7 @@ impl Twin {
 impl Adversary for Twin {
     fn receive(&mut self, now_ms: u64, letter: Letter) {
         self.move_on(now_ms);
-        // Another twin says which side of it speaks.
+        // A message from another twin is marked with the side that sent it.
         let side = letter.mark.or_else(|| self.side_of(letter.from)).unwrap_or(Side::Left);
         if let Words::Consensus(message) = letter.words {
             self.puppet(side).handle(now_ms, Input::Message { from: letter.from, message });

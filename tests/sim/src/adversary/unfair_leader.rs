@@ -1,6 +1,6 @@
-//! Leaders that keep committing, and choose badly what.
+//! Leaders that keep committing blocks but select commands unfairly.
 //!
-//! Invariant: their own commands end after a fixed number of rounds.
+//! Invariant: they stop generating commands after a fixed number of rounds.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -11,11 +11,12 @@ use quorate_types::{Digest, ReplicaIndex};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Trick {
-    /// Each round it orders the oldest few commands, so that each submitter's oldest keeps changing, and many of its own.
+    /// In each round, orders many self-generated commands but only the oldest few from others, so each
+    /// submitter's oldest pending command keeps changing.
     Throttles,
-    /// It never orders a command of the next replica.
+    /// Never orders commands from the next replica in the committee.
     Censors,
-    /// Each round it sends a tiny and a large command in one batch, and orders only the large one.
+    /// In each round, sends a tiny and a large command in one batch, and orders only the large one.
     Hoards,
 }
 
@@ -25,9 +26,9 @@ pub(super) struct UnfairLeader {
     me: ReplicaIndex,
     peers: Vec<ReplicaIndex>,
     puppet: Puppet,
-    /// Every command that it has seen. One that is forwarded to it gets no second chance.
+    /// The digests of all commands received so far. A command that is forwarded again is ignored.
     seen: BTreeSet<Digest>,
-    /// The commands that later rounds order.
+    /// The commands held back for later rounds.
     held: VecDeque<Command>,
     round: u64,
     batches: Vec<Vec<Command>>,
@@ -117,7 +118,7 @@ impl Adversary for UnfairLeader {
     fn letters(&mut self) -> Vec<Letter> {
         let mut messages = self.puppet.messages();
         drop(self.puppet.committed());
-        // Its peers have the large commands from the batches.
+        // The peers already received the large commands in the batches.
         messages
             .retain(|(_, message)| self.trick != Trick::Hoards || !matches!(message, Message::Commands(_)));
         for batch in self.batches.drain(..) {

@@ -1,17 +1,18 @@
-//! An adversary that withholds its votes and timeouts: for ever, or from some, as it likes in each view.
+//! An adversary that withholds votes and timeouts. In each view it randomly chooses to send none, some or all
+//! of them.
 //!
-//! Else it behaves as an honest replica, also as a leader. Invariant: what it does send is honest.
+//! It is otherwise honest, including as leader. Invariant: every message it sends is honest.
 
 use super::puppeteer::Behaviour;
 use crate::{letter::voted_view, rng::Stream};
 use quorate_consensus::Message;
 use quorate_types::{ReplicaIndex, View};
 
-/// Keeps its votes to itself.
+/// An adversary that withholds its votes.
 #[derive(Debug)]
 pub(super) struct VoteWithholder {
     stream: Stream,
-    /// The newest view and how many in a thousand of its votes it sends.
+    /// The latest view, and the probability, per mille, of sending a vote in that view.
     mood: (View, u64),
 }
 

@@ -1,6 +1,7 @@
-//! What happens between members of all epochs, and what each of them does about it.
+//! The events of the multi-epoch simulation, and how members handle them.
 //!
-//! It decides nothing of its own. Invariant: words of one epoch reach nobody in another, but for what the Byzantine member kept.
+//! This module only routes events. Invariant: a message from one epoch is never delivered in another, except
+//! as a deliberate Byzantine replay.
 
 use std::sync::Arc;
 
@@ -31,16 +32,16 @@ pub(super) enum Event {
         peer: u8,
     },
     Wake(u8),
-    /// Somebody who is in a later epoch tells somebody else how the own one ended.
+    /// A member in a later epoch sends another member the proof of how that member's epoch ended.
     Tell {
         by: u8,
         to: u8,
     },
     Restart(u8),
     Beat,
-    /// One that is left closes the epoch, which has lost its quorum.
+    /// A surviving member closes the epoch that lost its quorum.
     Close(u8),
-    /// The owners go on with what is left.
+    /// The owners sign a recovery root with the surviving members.
     Recover,
 }
 
@@ -116,7 +117,8 @@ impl Epochs {
         }
         let Some(member) = self.members.get(&to).filter(|member| member.is_up) else { return Ok(()) };
         if member.epoch() != epoch {
-            // Links of two epochs do not stand: who is behind is told.
+            // Replicas in different epochs cannot connect. The one that is behind receives the epoch's ending
+            // instead.
             let (by, to) = if member.epoch() > epoch { (to, from) } else { (from, to) };
             self.push(5, Event::Tell { by, to });
             return self.replay(epoch, from, to, &words);
@@ -136,7 +138,7 @@ impl Epochs {
         self.pump(to)
     }
 
-    /// Whoever kept what was said in an earlier epoch says it again in a later one.
+    /// Occasionally replays a message from an earlier epoch to a member in a later epoch.
     fn replay(&mut self, epoch: u64, from: u8, to: u8, words: &Words) -> Result<(), String> {
         let Some(member) = self.members.get(&to).filter(|member| member.epoch() > epoch) else {
             return Ok(());
@@ -160,12 +162,12 @@ impl Epochs {
             let Some(traitor) = &self.traitor else { return Ok(()) };
             let forged = traitor.forged_ending(&root, &mut self.chance);
             self.told.lies += 1;
-            // What it tells may be true for once.
+            // The Byzantine member's ending may happen to be valid.
             return if self.learn(to, &forged, true)? { self.enter(to, None) } else { Ok(()) };
         }
         let knows = self.members.get(&by).filter(|member| !member.is_gone).map_or(0, Member::epoch);
         let mut is_news = false;
-        // A newcomer goes on asking until its epoch has begun.
+        // A joining member keeps requesting endings until it reaches its first epoch.
         while let Some(listener) = self.members.get(&to).filter(|listener| listener.epoch() < knows)
             && (!is_news || listener.chain.role(public(to)) == Role::Outsider)
         {
@@ -182,8 +184,8 @@ impl Epochs {
         Ok(())
     }
 
-    /// Clients hand in what nobody has applied, somebody orders the epoch's end when it is time, replicas crash, and newcomers
-    /// ask whether their epoch has begun.
+    /// Runs the periodic actions: clients resubmit pending commands, the end of the epoch is submitted when
+    /// due, replicas may crash, and joining members check whether their epoch has started.
     fn beat(&mut self) -> Result<(), String> {
         self.push(BEAT_MS, Event::Beat);
         let (newest, last) = (self.newest(), COMMITTEES.len() as u64);
@@ -195,7 +197,7 @@ impl Epochs {
             self.waiting.iter().take(4).map(|number| number.to_le_bytes().to_vec()).collect();
         let root = Arc::clone(self.truth.newest());
         if self.now_ms >= EPOCH_MS * newest && newest < last {
-            // The owners may have signed two: the one that is ordered first counts.
+            // The owners may have signed two roots. The one that is ordered first takes effect.
             let ends = UnixMillis::new(u64::MAX - self.chance.below(2));
             let members = COMMITTEES[usize::try_from(newest).unwrap_or_default()];
             bodies.push(Ending::chunk(roots::next(&root, members, ends, None)));
@@ -203,19 +205,19 @@ impl Epochs {
         let members = members_of(&root);
         let (at, now_ms) = (members[self.chance.index(members.len())], self.now_ms);
         for body in bodies {
-            // A client that asks again makes another command of it: the replicas remember those that they have committed.
+            // A retry gets a new command head, because replicas deduplicate committed commands.
             let command =
                 Command::new(now_ms.to_le_bytes().to_vec(), body).map_err(|error| error.to_string())?;
             if self.members.get(&at).is_some_and(|member| member.epoch() == newest)
                 && let Some(node) = self.node(at)
             {
-                // One that finds no room is handed in again.
+                // A command rejected by a full queue is resubmitted later.
                 let _refused = node.handle(now_ms, Input::Submit(command));
             }
         }
         self.pump(at)?;
         for newcomer in members {
-            // The committee also dials a member that is behind, whose own peers may all have left.
+            // The committee also dials a lagging member, whose former peers may all have left.
             let is_dialled = |member: &Member| member.epoch() < newest && now_ms.is_multiple_of(2_000);
             if self.members.get(&newcomer).is_some_and(|member| member.node.is_none() || is_dialled(member)) {
                 self.push(20, Event::Tell { by: at, to: newcomer });
@@ -229,7 +231,7 @@ impl Epochs {
     fn maybe_crash(&mut self) {
         let (newest, last) = (self.newest(), COMMITTEES.len() as u64);
         let is_down = |member: &Member| member.node.is_some() && !member.is_up;
-        // Once all is over but the last epoch, nobody crashes: what is left must come to its end.
+        // Stop injecting crashes once only the last epoch remains, so that the run can finish.
         let is_calm = self.now_ms > EPOCH_MS * (last + 2);
         let is_long = newest == self.sleeps_in();
         if self.members.values().any(is_down)
@@ -240,7 +242,7 @@ impl Epochs {
         }
         let members = members_of(self.truth.newest());
         let victim = if is_long { SLEEPER } else { members[self.chance.index(4)] };
-        // Over the seeds, somebody ends at each of the outputs that follow when the end of an epoch is ordered.
+        // Across seeds, this crashes a replica at each output that follows the ordering of an epoch's end.
         let is_ending = self.now_ms >= EPOCH_MS * newest && newest < last;
         let outputs = if is_ending { self.seed % 60 } else { self.chance.below(60) };
         let crash = if self.chance.chance(500) { Crash::Power } else { Crash::Process };
@@ -249,7 +251,7 @@ impl Epochs {
         }
     }
 
-    /// Carries out all that a member has to do.
+    /// Executes all pending outputs of a member.
     pub(super) fn pump(&mut self, who: u8) -> Result<(), String> {
         if self.is_traitor(who) {
             self.pump_traitor();
@@ -339,14 +341,14 @@ impl Epochs {
         let is_slow = self.slow.is_some_and(|slow| slow == from || slow == to);
         let delay_ms = self.chance.between(1, if is_slow { 400 } else { 40 });
         if self.chance.chance(20) {
-            // A link loses words only when it breaks.
+            // A link loses messages only when it breaks, so schedule a reconnection.
             self.push(delay_ms + 20, Event::Connect { epoch, at: from, peer: to });
         } else if from != to {
             self.push(delay_ms, Event::Arrive { epoch, from, to, words: Box::new(words) });
         }
     }
 
-    /// Goes on to the next epoch if this one has ended; otherwise it is woken when it asks for it.
+    /// Moves the member to the next epoch if this one has ended. Otherwise schedules its next wake-up.
     fn rest(&mut self, who: u8) -> Result<(), String> {
         let Some(member) = self.members.get(&who) else { return Ok(()) };
         let Some(node) = &member.node else { return Ok(()) };

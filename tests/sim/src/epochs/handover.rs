@@ -1,6 +1,8 @@
-//! Replicas that leave, and a recovery root that was signed and then not needed.
+//! Simulates replicas that leave the committee, and a recovery root that was signed but turned out to be
+//! unnecessary.
 //!
-//! Invariants: the next epoch starts although each leaver stops as early as the product lets it, and no working replica is rolled back.
+//! Invariants: the next epoch starts even if each departing replica stops as early as production code allows,
+//! and no healthy replica is rolled back.
 
 use super::{
     Epochs,
@@ -11,11 +13,12 @@ use quorate_cycle::{Ending, EndingError, Role};
 use quorate_documents::root::Recovery;
 use quorate_types::{Digest, Height, UnixMillis};
 
-/// How often each replica is shown the recovery root, in milliseconds.
+/// The interval at which each replica is offered the recovery root, in milliseconds.
 const SHOWN_EVERY_MS: u64 = 4_000;
 
 impl Epochs {
-    /// Each leaver serves its ending to those who dial it, and stops once enough of the next committee say that they have it.
+    /// Lets each departing replica serve the epoch's ending, and stops it once enough members of the next
+    /// committee have the ending.
     pub(super) fn hand_over(&mut self) {
         let is_leaving = |who: &u8| {
             self.members[who].chain.role(public(*who)) == Role::Former && !self.members[who].is_gone
@@ -29,7 +32,7 @@ impl Epochs {
             {
                 self.members.entry(leaver).and_modify(|member| member.is_gone = true);
                 self.told.handovers += 1;
-                // What it has not sent yet ends with its process.
+                // Its undelivered messages are lost when its process exits.
                 self.events
                     .retain(|_, event| !matches!(event, Event::Arrive { from, .. } if *from == leaver));
                 continue;
@@ -40,7 +43,8 @@ impl Epochs {
         }
     }
 
-    /// A peer shows each working replica a recovery root from one height below its own.
+    /// Offers each healthy replica a recovery root one height below its committed height, and checks that it
+    /// is rejected.
     pub(super) fn show_unneeded_recovery(&mut self) -> Result<(), String> {
         if !self.now_ms.is_multiple_of(SHOWN_EVERY_MS) {
             return Ok(());

@@ -1,8 +1,8 @@
-//! A lost quorum: two of the last four are gone, the others close the epoch, and the owners go on from the newest state that is left
-//! (rules CONS-E4 and FOLD-N8).
+//! Simulates quorum loss. Two of the last four members fail, the survivors close the epoch, and the owners
+//! recover from the latest surviving state (rules CONS-E4 and FOLD-N8).
 //!
-//! One of the two comes back before the owners are done, and the Byzantine member is never gone. Invariant: they decide nothing without
-//! those who have closed the epoch.
+//! One failed member returns before the owners have finished, and the Byzantine member never stops.
+//! Invariant: those two cannot commit anything without the members that closed the epoch.
 
 use std::sync::Arc;
 
@@ -17,39 +17,40 @@ use quorate_cycle::Ending;
 use quorate_documents::root::{Recovery, VerifiedRoot};
 use quorate_types::{Digest, UnixMillis};
 
-/// Whose machines take the places of the lost ones.
+/// The members that replace the lost ones.
 const NEW: [u8; 2] = [8, 9];
 
-/// When each of the others closes the epoch, after the loss, and when the owners have signed, in milliseconds.
+/// The delay from the quorum loss until each survivor closes the epoch, in milliseconds. `RECOVER_MS` is the
+/// delay until the owners have signed.
 const CLOSE_MS: [u64; 2] = [2_000, 5_000];
 const RECOVER_MS: u64 = 20_000;
 
-/// When one of the lost comes back, with its disk: between the closings.
+/// The delay until one lost member returns with its disk intact. This falls between the two closings.
 const RETURN_MS: u64 = 3_000;
 
 #[derive(Debug)]
 pub(super) struct Loss {
     lost: [u8; 2],
     has_begun: bool,
-    /// The last word of each that is left, with its state.
+    /// Each survivor's signed closing statement and its state.
     closings: Vec<(Closing, Snapshot)>,
-    /// Where the next epoch begins, and the application then.
+    /// The first height of the recovery epoch and the application digest at that height.
     begins: Option<(u64, Digest)>,
 }
 
 impl Loss {
-    /// The Byzantine member is among the lost, if it is still there.
+    /// Chooses the lost members. The Byzantine member is one of them if it is still in the committee.
     pub(super) fn of(traitor: Option<u8>) -> Self {
         let other = traitor.filter(|who| [4, 5].contains(who)).unwrap_or(5);
         Self { lost: [7, other], has_begun: false, closings: Vec::new(), begins: None }
     }
 
-    /// Whether it happens now, once all else has.
+    /// Returns whether the quorum loss has yet to be injected.
     pub(super) const fn begins(&self) -> bool {
         !self.has_begun
     }
 
-    /// Whether clients want something that the epoch with the lost quorum cannot give them.
+    /// Returns whether clients should submit commands, which the epoch without a quorum cannot commit.
     pub(super) const fn wants_work(&self) -> bool {
         self.has_begun && self.begins.is_none()
     }
@@ -78,7 +79,7 @@ impl Epochs {
         self.push(RECOVER_MS, Event::Recover);
     }
 
-    /// It closes the epoch and is started again.
+    /// Makes a survivor close the epoch, then crashes and restarts it.
     pub(super) fn close(&mut self, who: u8) -> Result<(), String> {
         if self.members.get(&who).is_some_and(|member| !member.is_up) {
             self.push(500, Event::Close(who));
@@ -93,7 +94,7 @@ impl Epochs {
         self.start(who)
     }
 
-    /// The owners take the newest of the states, and everybody who is left goes on with it.
+    /// Signs a recovery root for the latest closed state, and moves all survivors into the new epoch.
     pub(super) fn recover(&mut self) -> Result<(), String> {
         let before = Arc::clone(self.truth.newest());
         let closings = std::mem::take(&mut self.loss.closings);
@@ -124,7 +125,8 @@ impl Epochs {
         Ok(())
     }
 
-    /// Whether this was the application at a height, or what an epoch began with there.
+    /// Returns whether `state` is the application digest at this height, or the initial state of the recovery
+    /// epoch that starts there.
     pub(super) fn is_state_at(&self, height: u64, state: Digest) -> bool {
         self.applied.get(&height).is_some_and(|(_, known)| *known == state)
             || self.loss.begins == Some((height, state))

@@ -1,6 +1,6 @@
-//! The roots of all epochs, signed by one owner who signs whatever it is asked for.
+//! Builds the roots of all epochs. A single owner signs any root on request.
 //!
-//! Invariant: members keep their keys through all epochs.
+//! Invariant: members keep the same keys in all epochs.
 
 use std::sync::LazyLock;
 
@@ -12,32 +12,32 @@ use quorate_types::{Digest, Envelope, Epoch, Protocol, PublicKey, ReplicaIndex, 
 
 const OWNER: &str = "owner";
 
-/// A member's key.
+/// Returns a member's secret key.
 pub(super) fn key(member: u8) -> SecretKey {
     SecretKey::from_seed(&[member + 1; 32])
 }
 
-/// Everybody who is ever a member, by number.
+/// The public keys of all members of any epoch, indexed by member ID.
 static PUBLIC: LazyLock<Vec<PublicKey>> =
     LazyLock::new(|| (0..10).map(|member| key(member).public()).collect());
 
-/// A member's public key.
+/// Returns a member's public key.
 pub(super) fn public(member: u8) -> &'static PublicKey {
     &PUBLIC[usize::from(member)]
 }
 
-/// The number of the member at a place of a root.
+/// Returns the ID of the member at a replica index of a root.
 pub(super) fn member_at(root: &VerifiedRoot, place: ReplicaIndex) -> Option<u8> {
     let there = root.committee().key(place)?;
     (0..).zip(&*PUBLIC).find(|(_, key)| *key == there).map(|(member, _)| member)
 }
 
-/// The members' numbers, in the root's order.
+/// Returns the member IDs in the order of the root.
 pub(super) fn members_of(root: &VerifiedRoot) -> Vec<u8> {
     root.committee().replicas().filter_map(|place| member_at(root, place)).collect()
 }
 
-/// The first root, with these members.
+/// Builds the root of the first epoch with the given members.
 pub(super) fn first(members: &[u8]) -> VerifiedRoot {
     let replicas = members.iter().map(|member| RootReplica { address: None, ..replica(*member) }).collect();
     let root = Root {
@@ -60,7 +60,8 @@ pub(super) fn first(members: &[u8]) -> VerifiedRoot {
     VerifiedRoot::first(&signed(&root)).expect("its owner has signed it")
 }
 
-/// The envelope of a root that follows, with these members. Others of the same epoch differ in when they end.
+/// Builds the signed envelope of the next root with the given members. Competing roots for one epoch differ
+/// in their expiry time, `ends`.
 pub(super) fn next(
     before: &VerifiedRoot,
     members: &[u8],
@@ -82,7 +83,7 @@ pub(super) fn next(
     })
 }
 
-/// Each epoch agrees in another way than the one before.
+/// Returns an epoch's consensus protocol. Consecutive epochs use different protocols.
 fn protocol_of(epoch: Epoch) -> Protocol {
     let epoch = usize::try_from(epoch.number()).expect("there are a few");
     Protocol::ALL[(epoch + 1) % Protocol::ALL.len()]

@@ -1,7 +1,7 @@
-//! The Byzantine member: in each epoch it plays its part, goes on in all that are over, and tells whoever is behind that another root took
-//! effect.
+//! The Byzantine member of the multi-epoch simulation. It runs an adversary in each epoch, keeps running it
+//! after the epoch ends, and sends forged epoch endings to lagging members.
 //!
-//! Invariant: it forges no signature but its own.
+//! Invariant: it signs only with its own key.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -23,9 +23,9 @@ pub(super) struct Traitor {
     pub(super) who: u8,
     kind: AdversaryKind,
     seed: u64,
-    /// Its part in each epoch.
+    /// The adversary that it runs in each epoch.
     parts: BTreeMap<u64, Box<dyn Adversary>>,
-    /// The newest checkpoint that others certified in each epoch, with its state.
+    /// The latest certified checkpoint of each epoch, with its state.
     heard: BTreeMap<u64, (StableCheckpoint, Snapshot)>,
 }
 
@@ -38,7 +38,7 @@ impl Traitor {
         self.kind
     }
 
-    /// An epoch begins in which it is a member.
+    /// Starts an adversary for an epoch in which this member is in the committee.
     pub(super) fn enter(&mut self, epoch: u64, config: Config) {
         let stream = Stream::new(self.seed, Cause::Adversary, epoch);
         self.parts.entry(epoch).or_insert_with(|| adversary(self.kind, config, &Sides::default(), stream));
@@ -48,7 +48,7 @@ impl Traitor {
         self.parts.get_mut(&epoch)
     }
 
-    /// What it wants to say now, with the epochs that it belongs to.
+    /// Takes the outgoing messages of all its adversaries, each with its epoch.
     pub(super) fn letters(&mut self) -> Vec<(u64, Letter)> {
         let said = |(epoch, part): (&u64, &mut Box<dyn Adversary>)| {
             let epoch = *epoch;
@@ -57,7 +57,7 @@ impl Traitor {
         self.parts.iter_mut().flat_map(said).collect()
     }
 
-    /// Takes its turn in all epochs.
+    /// Fires the expired timers of its adversaries in all epochs.
     pub(super) fn wake(&mut self, now_ms: u64) {
         for part in self.parts.values_mut() {
             if part.next_wake_ms().is_some_and(|due_ms| due_ms <= now_ms) {
@@ -70,12 +70,12 @@ impl Traitor {
         self.parts.values().filter_map(|part| part.next_wake_ms()).min()
     }
 
-    /// A checkpoint that a quorum has certified within an epoch.
+    /// Records a checkpoint that a quorum certified during an epoch.
     pub(super) fn hear(&mut self, epoch: u64, checkpoint: StableCheckpoint, state: Snapshot) {
         self.heard.insert(epoch, (checkpoint, state));
     }
 
-    /// How an epoch did not end, in some way that might convince somebody.
+    /// Forges a plausible but false ending for the epoch of `before`.
     pub(super) fn forged_ending(&self, before: &VerifiedRoot, chance: &mut Stream) -> Ending {
         let epoch = before.committee().epoch();
         let ends = UnixMillis::new(u64::MAX - 7);
@@ -84,15 +84,15 @@ impl Traitor {
         let signed = VerifiedRoot::following(before.before(), &alone).expect("its owner has signed it");
         let heard = self.heard.get(&epoch.number());
         match (chance.index(4), heard) {
-            // The owners have signed it, and nobody has ordered it.
+            // A root that the owners signed but that was never ordered.
             (0, _) => Ending::lost(&signed),
-            // A quorum has certified a state, and the epoch went on.
+            // A certified checkpoint from the middle of the epoch.
             (1, Some((checkpoint, state))) => certified(checkpoint.clone(), state),
-            // The same, with a root beside it by which all who signed the state would stay.
+            // A certified checkpoint, paired with a root in which all its signers remain members.
             (2, Some((checkpoint, _))) => {
                 certified(checkpoint.clone(), &ended_in(&next(&members_of(before))))
             }
-            // It alone says that the epoch ended so.
+            // An ending signed only by the Byzantine member.
             _ => {
                 let state = ended_in(&alone);
                 let genesis = QuorumCertificate::genesis(before.committee());
@@ -114,7 +114,7 @@ impl Traitor {
     }
 }
 
-/// A state in which the epoch ended with this root.
+/// Builds a snapshot in which the epoch ended with the root `next`.
 fn ended_in(next: &[u8]) -> Snapshot {
     Snapshot::of_chunks(vec![Ending::chunk(next.to_vec()).into()]).expect("it is small")
 }

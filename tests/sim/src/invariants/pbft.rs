@@ -1,5 +1,6 @@
-//! What leaves a sound replica in PBFT, restated: one vote of a kind for each height of a view, in their order, durable before it leaves;
-//! commits that rest on a quorum's prepares; and view changes that hide nothing.
+//! Independent checks on the PBFT messages that a correct replica sends. It sends one vote of each kind per
+//! view and height, in order, and persists each before sending it. Its commit votes follow a quorum of
+//! prepares, and its view changes omit no prepared block.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -11,10 +12,10 @@ use crate::disk::SimDisk;
 use quorate_consensus::{BlockId, PbftMessage, PrePrepare, ViewChange, Vote};
 use quorate_types::{Digest, Height, ReplicaIndex, View};
 
-/// Votes by view and height.
+/// The block that a replica voted for, by view and height.
 type Votes = BTreeMap<(View, Height), BlockId>;
 
-/// What left one honest replica, over all its restarts.
+/// The PBFT messages that one honest replica has sent, across all its restarts.
 #[derive(Debug, Default)]
 pub(super) struct SaidInPbft {
     prepares: Votes,
@@ -23,7 +24,7 @@ pub(super) struct SaidInPbft {
 }
 
 impl SaidInPbft {
-    /// The newest view that it asked for.
+    /// Returns the latest view for which the replica sent a view change.
     fn asked(&self) -> Option<View> {
         self.changes.last_key_value().map(|(view, _)| *view)
     }
@@ -92,7 +93,8 @@ impl Invariants {
         }
     }
 
-    /// Whoever votes in a view after the first knows that a quorum asked for it, and votes for nothing else where one has decided in an earlier view.
+    /// Checks that a quorum requested any view after the first in which a replica votes, and that the vote
+    /// does not conflict with a block decided in an earlier view.
     fn invariant_a_view_rests_on_a_quorum(&mut self, replica: ReplicaIndex, prepare: &Vote) {
         let Vote { view, height, block, .. } = prepare;
         let asked = |said: &Said| said.pbft.changes.contains_key(view);
@@ -139,7 +141,8 @@ impl Invariants {
         self.claim(durable, || format!("{replica}'s {kind} for {slot:?} left before it was durable"));
     }
 
-    /// For each height to which it has committed, and that it does not know as decided, it names a block that was prepared then or later.
+    /// Checks a view change. For each undecided height at which the replica sent a commit vote, it must
+    /// include a block prepared in that view or a later one.
     fn invariant_a_view_change_hides_nothing(
         &mut self,
         replica: ReplicaIndex,

@@ -1,5 +1,5 @@
-//! What leaves a sound replica: one statement for each slot over all its restarts, durable before it leaves, and
-//! resting on what a quorum has said.
+//! Checks the messages that a correct replica sends. Across all restarts it signs one statement per slot,
+//! persists each before sending it, and acts only on what a quorum has signed.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -12,14 +12,14 @@ use quorate_consensus::{
 };
 use quorate_types::{Digest, Height, Protocol, PublicKey, ReplicaIndex, View, WindowIndex};
 
-/// What left one honest replica, over all its restarts.
+/// The signed messages that one honest replica has sent, across all its restarts.
 #[derive(Debug, Default)]
 pub(super) struct Said {
     votes: BTreeMap<View, (Height, BlockId)>,
     proposals: BTreeMap<View, BlockId>,
-    /// By view, the view of the highest certificate in it.
+    /// For each view that it timed out, the view of the highest certificate in that timeout.
     pub(super) timeouts: BTreeMap<View, View>,
-    /// The highest view of a certificate that the parent of a block has for which it voted.
+    /// The locked view: the highest certificate view in the parent of any block that it voted for.
     lock: View,
     endorsed: BTreeMap<Subject, Digest>,
     reports: BTreeMap<WindowIndex, Digest>,
@@ -28,7 +28,8 @@ pub(super) struct Said {
 }
 
 impl Invariants {
-    /// Words left an honest replica. One whose disk was damaged, and is not given, may contradict itself.
+    /// Checks a message that an honest replica sent. `disk` is `None` if its disk was damaged, in which case
+    /// it may equivocate.
     pub fn honest_sent(&mut self, replica: ReplicaIndex, words: &Words, disk: Option<&SimDisk>) {
         let Some(disk) = disk else {
             if let Words::Consensus(
@@ -133,7 +134,7 @@ impl Invariants {
         let Some(report) = quorate_knowledge::log::command::ControlCommand::report_in(command.head()) else {
             return;
         };
-        // It spreads others' commands too, also those that an adversary changed in its name.
+        // A replica also forwards commands from peers, including ones that an adversary forged in its name.
         let statement = report.header.statement(&self.committee.domain(0));
         let signed = |key: &PublicKey| key.verify(&statement, &report.signature).is_ok();
         if report.header.replica != replica || !self.committee.key(replica).is_some_and(signed) {
@@ -211,7 +212,8 @@ impl Invariants {
         self.claim(durable, || format!("{replica}'s vote in view {view} left before it was durable"));
     }
 
-    /// A quorum has voted for a block: what can be committed by that (rule HS-C1, restated).
+    /// Marks the blocks that become committable now that a quorum has voted for `block` (an independent
+    /// implementation of rule HS-C1).
     pub(super) fn completed_by(&mut self, block: &Arc<Block>) {
         let before = match self.committee.protocol() {
             Protocol::Pbft => 0,
@@ -231,7 +233,8 @@ impl Invariants {
         }
     }
 
-    /// Chained HotStuff: no replica votes for a block that is justified below what it is locked at.
+    /// Checks that, in chained HotStuff, a replica never votes for a block whose parent certificate is older
+    /// than its lock.
     fn invariant_a_vote_keeps_to_the_lock(&mut self, replica: ReplicaIndex, block: &Block) {
         let justified = block.justify().view;
         let locks = self.blocks.get(&block.parent()).map_or(View::ZERO, |parent| parent.justify().view);
@@ -245,9 +248,10 @@ impl Invariants {
         });
     }
 
-    /// The justification of a block that a sound replica votes for is genesis's or rests on a quorum's votes. Where
-    /// views were left out, it also rests on a quorum that gave the view before up and, in HotStuff-2, knew no later certificate.
-    /// Counted by what left sound replicas, so that no certificate is believed.
+    /// Checks that a correct replica only votes for a block whose parent certificate is genesis or backed by
+    /// a quorum of votes. If views were skipped, a quorum must have timed out the previous view and, in
+    /// HotStuff-2, reported no later certificate. The check counts messages that correct replicas actually
+    /// sent, and trusts no certificate.
     fn invariant_a_vote_rests_on_a_quorum(&mut self, replica: ReplicaIndex, view: View, block: &Block) {
         let justify = block.justify();
         self.invariant_certified(replica, justify);
@@ -266,7 +270,8 @@ impl Invariants {
         });
     }
 
-    /// A certificate that a sound replica goes by is genesis's, or so many voted for its block as a quorum needs.
+    /// Checks that a certificate used by a correct replica is genesis, or that enough replicas really voted
+    /// for its block to form a quorum.
     fn invariant_certified(&mut self, replica: ReplicaIndex, certificate: &QuorumCertificate) {
         let QuorumCertificate { view, height, block, .. } = certificate;
         let is_certified = if *view == View::ZERO {
@@ -282,7 +287,8 @@ impl Invariants {
         });
     }
 
-    /// Whether so many sound replicas said it that a quorum can have.
+    /// Returns whether the predicate holds for enough correct replicas to form a quorum together with the
+    /// faulty ones.
     pub(super) fn is_said_by_a_quorum(&self, said: impl Fn(&Said) -> bool) -> bool {
         self.said.values().filter(|by| said(by)).count() >= self.sound_in_a_quorum
     }
@@ -308,7 +314,7 @@ impl Invariants {
     }
 }
 
-/// Whether the disk durably holds the commands of a block.
+/// Returns whether the commands of a block are durably stored on the disk.
 pub(super) fn holds_payload(disk: &SimDisk, block: &Block) -> bool {
     block.payload().is_empty()
         || borsh::to_vec(block.payload()).is_ok_and(|payload| disk.holds_durably(&payload))

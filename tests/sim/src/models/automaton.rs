@@ -1,8 +1,9 @@
-//! Production cores as an automaton: every state that was met, once, with the step that each input makes of it.
+//! Wraps the production core as a state machine. Each distinct state is stored once, with the transition for
+//! each input.
 //!
-//! It has no network: who hears what is the model's to say. Invariant: states with one number answer alike to
-//! everything, for a state is told by all that the core would print of itself, but for how much room its blocks have: all commands
-//! here fit into the least.
+//! There is no network here. Each model decides which messages are delivered. Invariant: states with the same
+//! ID react identically to every input, because a state is identified by the core's full `Debug` output. Only
+//! the block size limit is excluded, since all commands here fit in the smallest one.
 
 use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
@@ -13,84 +14,85 @@ use quorate_consensus::{
 };
 use quorate_types::{Committee, Digest, Height, Millis, Protocol, StatementKind, View};
 
-/// A time after which every timer of a view that began at zero has ended.
+/// A time by which the timer of any view that started at time zero has expired.
 pub const TIMER_ENDS: Millis = Millis::from_secs(10);
 
-/// A state's number.
+/// The ID of a replica state in the automaton.
 pub type State = u32;
 
-/// What happens to a replica.
+/// An input event for one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Event {
-    /// It hears a message, by its number.
+    /// The replica receives a message.
     Hears {
-        /// From whom.
+        /// The index of the sender.
         from: u8,
-        /// What.
+        /// The ID of the message.
         message: u32,
     },
-    /// Its timer ends.
+    /// The replica's timer expires.
     Timer,
-    /// A link to this peer comes up.
+    /// The replica connects to this peer.
     Reaches(u8),
-    /// It crashes and starts again with its journal.
+    /// The replica crashes and restarts with its journal.
     Restart,
-    /// It crashes and starts again without its journal: a planted fault.
+    /// The replica crashes and restarts without its journal. This is an injected bug.
     Forget,
 }
 
-/// What a replica sends: to one, or to all.
+/// A message that a replica sends to one peer or broadcasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sent {
-    /// To whom; none: to all others.
+    /// The recipient, or `None` for a broadcast.
     pub to: Option<u8>,
-    /// The message's number.
+    /// The ID of the message.
     pub message: u32,
 }
 
-/// A message that says something of a view, by what it is.
+/// A message classified by the statement that it makes about a view.
 #[derive(Clone, Copy, Debug)]
 pub enum Statement<'a> {
-    /// A proposal.
+    /// A leader's block proposal.
     Proposal(&'a Proposal),
-    /// A vote, in PBFT also that in a primary's proposal.
+    /// A vote. In PBFT this includes the prepare vote inside a primary's proposal.
     Vote(&'a Vote),
-    /// A timeout.
+    /// A timeout for a view.
     Timeout(&'a Timeout),
-    /// It says nothing of its own.
+    /// Any other message.
     Other,
 }
 
-/// A step of one replica.
+/// A state transition of one replica.
 #[derive(Clone, Debug)]
 pub struct Step {
-    /// The state after it.
+    /// The state after the transition.
     pub to: State,
-    /// What was sent, in order.
+    /// The messages sent during the transition, in order.
     pub sent: Rc<[Sent]>,
 }
 
-/// One replica's state.
+/// The state of one replica in a model.
 #[derive(Clone, Debug)]
 pub struct Local {
-    /// Whose it is.
+    /// The index of the replica.
     place: u8,
     client: u8,
-    /// The production core.
+    /// The production consensus core.
     pub core: Core,
     /// The committed blocks, lowest first.
     pub committed: Vec<BlockId>,
-    /// The request for blocks that was not answered yet: of whom, by the message's number.
+    /// The unanswered block request, as the peer's index and the message ID.
     pub asked: Option<(u8, u32)>,
-    /// How often it was started again.
+    /// The number of times the replica has restarted.
     pub restarts: u8,
-    /// How many commands its client handed in.
+    /// The number of commands that its client has submitted.
     pub commands: u32,
     journal: Vec<Record>,
 }
 
 impl Local {
-    /// The view at which a replica of HotStuff is locked (rule HS-V4), as its core prints it.
+    /// Returns the view at which a HotStuff replica is locked (rule HS-V4), parsed from the core's `Debug`
+    /// output.
     pub(super) fn lock(&self) -> View {
         let print = format!("{:?}", self.core);
         let (_, after) = print.split_once(", lock: ").expect("a core of HotStuff has a lock");
@@ -99,20 +101,20 @@ impl Local {
         View::new(number.expect("a view is a number"))
     }
 
-    /// Whether its timer has not ended since the view began.
+    /// Returns whether the replica's timer has not yet expired in the current view.
     #[must_use]
     pub fn timer_runs(&self) -> bool {
         self.core.next_timeout().is_some_and(|due| due <= TIMER_ENDS)
     }
 }
 
-/// The automaton.
+/// A cache of the replica states, transitions and messages that a model has explored.
 #[derive(Debug)]
 pub struct Automaton {
     committee: Arc<Committee>,
-    /// How often a replica may start again with its journal.
+    /// The maximum number of times a replica may restart with its journal.
     restarts: u8,
-    /// How many commands each client hands in.
+    /// The number of commands that each client submits.
     commands: u32,
     locals: Vec<Local>,
     by_print: BTreeMap<Digest, State>,
@@ -123,7 +125,8 @@ pub struct Automaton {
 }
 
 impl Automaton {
-    /// Without any state. Each replica starts again at most so often; its journal tells states apart until then.
+    /// Creates an empty automaton in which each replica restarts at most `restarts` times. Until then, its
+    /// journal is part of its state.
     #[must_use]
     pub const fn new(committee: Arc<Committee>, restarts: u8) -> Self {
         Self {
@@ -139,14 +142,14 @@ impl Automaton {
         }
     }
 
-    /// Each client hands in no more commands than these: then a replica rests once they are committed.
+    /// Limits the number of commands per client, so that a replica becomes idle once they are committed.
     #[must_use]
     pub fn with_commands(self, commands: u32) -> Self {
         Self { commands, ..self }
     }
 
-    /// The state of a replica that starts for the first time, with what it says. Different clients hand in different
-    /// commands.
+    /// Starts a replica for the first time, and returns its state and initial messages. Different clients
+    /// submit different commands.
     pub fn start(&mut self, place: u8, client: u8) -> Step {
         let core = Recovery::new(self.config(place)).finish();
         let (committed, journal) = (Vec::new(), Vec::new());
@@ -156,10 +159,10 @@ impl Automaton {
         )
     }
 
-    /// The state of a replica that starts with this journal, after so many starts.
+    /// Returns the state of a replica that starts from `journal` and has already restarted `restarts` times.
     ///
     /// # Panics
-    /// When the journal does not tell one replica's history.
+    /// Panics if the journal is not a consistent history of one replica.
     pub fn resume(&mut self, place: u8, journal: Vec<Record>, restarts: u8) -> State {
         let core = Recovery::new(self.config(place)).finish();
         let mut local = Local {
@@ -177,10 +180,10 @@ impl Automaton {
         self.settle(local, Millis::ZERO).to
     }
 
-    /// What an event makes of a state, at a time on the replica's clock.
+    /// Returns the transition from `state` for an event at time `now` on the replica's clock.
     ///
     /// # Panics
-    /// When the core refuses its timer or a link, or its own journal: no input makes it.
+    /// Panics if the core rejects a timer, a connection or its journal. No input should cause that.
     pub fn step(&mut self, state: State, now: Millis, event: Event) -> Step {
         if let Some(step) = self.steps.get(&(state, now, event)) {
             return step.clone();
@@ -192,8 +195,9 @@ impl Automaton {
         step
     }
 
-    /// What several events in a row make of a state, if the replica acts on them: it writes something down, learns of a higher
-    /// certificate, or starts again. A timer ends when all that run have ended.
+    /// Applies a sequence of events to a state. Returns the transition only if the replica writes to its
+    /// journal, learns of a higher certificate, or restarts. A timer event fires after all running timers
+    /// have expired.
     pub fn react(&mut self, state: State, events: &[Event]) -> Option<Step> {
         let mut next = self.local(state).clone();
         let progress = |local: &Local| (local.core.high_qc().get().height, local.restarts);
@@ -218,7 +222,7 @@ impl Automaton {
             Event::Hears { from, message } => {
                 let input =
                     Input::Message { from: replica(from), message: self.messages[message as usize].clone() };
-                // What it refuses, it refuses: the model only looks at what becomes of it.
+                // Rejected messages are expected. The model only inspects the resulting state.
                 let _refused = next.core.handle(now, input).is_err();
             }
             Event::Timer => {
@@ -248,7 +252,8 @@ impl Automaton {
         local.restarts += 1;
     }
 
-    /// Keeps the replica awake, collects what it sends, and finds the state's number.
+    /// Submits commands to keep the replica active, collects its messages, and returns the ID of the
+    /// resulting state.
     fn settle(&mut self, mut local: Local, now: Millis) -> Step {
         let mut sent = Vec::new();
         loop {
@@ -287,11 +292,11 @@ impl Automaton {
                 }
                 sent.push(Sent { to: Some(to), message });
             }
-            // Every client keeps its own replica awake; commands travel in blocks alone.
+            // Each client keeps its replica active, so commands only need to travel in blocks.
             Output::Broadcast(Message::Commands(_)) => {}
             Output::Broadcast(message) => sent.push(Sent { to: None, message: self.message(message) }),
             Output::Commit(committed) => local.committed.push(committed.block.id()),
-            // What is proven of others changes nothing that is voted for.
+            // Evidence against other replicas does not affect voting.
             Output::Evidence(_) => {}
             Output::ServeFromJournal { .. }
             | Output::ServeChunks { .. }
@@ -311,7 +316,8 @@ impl Automaton {
         state
     }
 
-    /// All that decides how a replica goes on. With a journal, that is also what it would be after a restart.
+    /// Hashes everything that determines a replica's future behaviour. If it may still restart, this includes
+    /// its state after a restart.
     fn print(&self, local: &Local) -> Digest {
         let mut text = format!(
             "{}{:?}{:?}{:?}",
@@ -334,7 +340,7 @@ impl Automaton {
         config(&self.committee, place)
     }
 
-    /// A message's number.
+    /// Returns the ID of a message, assigning one if the message is new.
     pub fn message(&mut self, message: Message) -> u32 {
         if let Message::Proposal(Proposal { block, .. })
         | Message::Pbft(PbftMessage::PrePrepare(PrePrepare { block, .. })) = &message
@@ -354,13 +360,13 @@ impl Automaton {
         self.blocks.entry(block.id()).or_insert_with(|| Arc::clone(block));
     }
 
-    /// A message by its number.
+    /// Returns the message with this ID.
     #[must_use]
     pub fn said(&self, message: u32) -> &Message {
         &self.messages[message as usize]
     }
 
-    /// What a message says of a view.
+    /// Classifies the message with this ID as a proposal, vote, timeout or other message.
     #[must_use]
     pub fn statement(&self, message: u32) -> Statement<'_> {
         let message = self.said(message);
@@ -381,7 +387,7 @@ impl Automaton {
         }
     }
 
-    /// The slot of a block or of votes for it.
+    /// Returns the slot of a block, or of the votes for it.
     #[must_use]
     pub fn slot(&self, view: View, height: Height) -> Slot {
         let votes = match self.committee.protocol() {
@@ -391,19 +397,19 @@ impl Automaton {
         Slot::of(votes, view, height)
     }
 
-    /// A state by its number.
+    /// Returns the replica state with this ID.
     #[must_use]
     pub fn local(&self, state: State) -> &Local {
         &self.locals[state as usize]
     }
 
-    /// A block that somebody proposed.
+    /// Returns the proposed block with this ID.
     #[must_use]
     pub fn block(&self, id: BlockId) -> Option<&Arc<Block>> {
         self.blocks.get(&id)
     }
 
-    /// Whether a block is the other or descends from it.
+    /// Returns whether `block` is `from` or one of its descendants.
     #[must_use]
     pub fn descends(&self, block: BlockId, from: BlockId) -> bool {
         let mut at = Some(block);
@@ -416,20 +422,20 @@ impl Automaton {
         false
     }
 
-    /// How many states of one replica were met.
+    /// Returns the number of distinct replica states found.
     #[must_use]
     pub fn states(&self) -> usize {
         self.locals.len()
     }
 
-    /// How many steps the core was asked for.
+    /// Returns the number of cached transitions.
     #[must_use]
     pub fn steps(&self) -> usize {
         self.steps.len()
     }
 }
 
-/// A core's print without the size of its blocks.
+/// Removes the block size limit from a core's `Debug` output.
 fn without_room(print: &str) -> String {
     let (before, after) = print.split_once(", room: ").expect("a core has room for commands");
     let after = after.trim_start_matches(|letter: char| letter.is_ascii_digit());

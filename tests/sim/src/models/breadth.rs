@@ -1,22 +1,27 @@
-//! Breadth first over everything that honest replicas and Byzantine ones can do within a few views of either HotStuff: all
-//! interleavings of votes, timeouts and certificates over production cores.
+//! A breadth-first search of everything that honest and Byzantine replicas can do within a few views of
+//! either HotStuff variant. It covers all interleavings of votes, timeouts and certificates over production
+//! cores.
 //!
-//! The network is the set of what was said: everybody may hear any of it at any time, in any order, any number of
-//! times, or never. Votes and timeouts are heard as the certificates that they add up to; who formed one does not
-//! matter. Byzantine replicas say whatever helps: their votes and timeouts stand in every certificate that lacks only them, with
-//! any highest certificate there is, and in their views they propose every block on every certificate, by every
-//! entry, valid or not. They cannot forge.
+//! The network is the set of all messages sent. Any replica may receive any of them at any time, in any
+//! order, any number of times, or never. Votes and timeouts are delivered as the certificates they form,
+//! regardless of which replica formed them. Byzantine replicas add their votes and timeouts to every
+//! certificate that lacks only them, claiming any existing certificate as their highest. In their views they
+//! propose every block on every certificate, with every timeout certificate, valid or not. They cannot forge
+//! signatures.
 //!
-//! What a replica hears without saying anything new concerns nobody else, and can be heard as well just before it
-//! next speaks, for what was said stays said. So a step is: a replica hears any messages in any order, until it
-//! says something new. What is said in a view rests on certificates of earlier views alone, so views are taken one
-//! after the other: nobody speaks in a view that is closed, and what was said there lives on in its certificates.
+//! A message that causes no new output affects no other replica, and can equally be delivered just before the
+//! replica next sends, because sent messages remain available. So in one step a replica receives any messages
+//! in any order until it sends a new one. Messages in a view depend only on certificates of earlier views, so
+//! views are explored in sequence. No replica sends in a closed view, and only that view's certificates are
+//! kept.
 //!
-//! With [`Bound::merges`], a replica at the beginning of a view is its lock and highest QC: it goes on as if it had just started with a
-//! journal that holds no more, and fetches the blocks that it needs. That rests on rule HS-V1, by which votes and timeouts of
-//! earlier views decide nothing later, and on the rule that nothing depends on who signed a certificate.
-//! Without it, only all that a core would print makes states equal. Invariant: every state that is reached by
-//! speaking is visited, once.
+//! With [`Bound::merges`], a replica at the start of a view is reduced to its lock and highest QC. It
+//! continues as if it had just restarted from a journal with only those, and fetches the blocks it needs.
+//! This relies on rule HS-V1, under which votes and timeouts of earlier views affect nothing later, and on
+//! the rule that behaviour never depends on who signed a certificate. Without merging, two states are equal
+//! only if the cores' full `Debug` output is equal.
+//!
+//! Invariant: every state that can be reached by sending a message is visited exactly once.
 
 mod heard;
 
@@ -34,45 +39,47 @@ use quorate_consensus::{
 };
 use quorate_types::{Committee, Millis, Protocol, Signature, View};
 
-/// What is explored.
+/// The parameters and limits of a HotStuff search.
 #[derive(Clone, Debug)]
 pub struct Bound {
-    /// Which of the two HotStuffs.
+    /// The HotStuff variant to explore.
     pub protocol: Protocol,
-    /// Who is Byzantine.
+    /// The indices of the Byzantine replicas.
     pub byzantine: Vec<u8>,
-    /// The last view that anybody speaks in.
+    /// The last view in which replicas send messages.
     pub views: u64,
-    /// So many first views are left only once each has certified a child of the block before, whoever knows of it.
+    /// The number of initial views that must each certify a child of the previous block before the search
+    /// moves on, whether or not replicas receive that certificate.
     pub certified_views: u64,
-    /// How often each honest replica may crash and start again with its journal.
+    /// The maximum number of times each honest replica may crash and restart with its journal.
     pub restarts: u8,
-    /// A planted fault: this replica may crash once and start again without its journal.
+    /// An injected bug: this replica may crash once and restart without its journal.
     pub forgets: Option<u8>,
-    /// Whether replicas with equal locks are taken for equal at the beginning of a view.
+    /// Whether replicas with equal locks are treated as equal at the start of a view.
     pub merges: bool,
-    /// No more states than this are visited.
+    /// The maximum number of states to visit.
     pub most_states: usize,
 }
 
-/// What was explored.
+/// The statistics and result of a HotStuff search.
 #[derive(Clone, Debug)]
 pub struct Explored {
-    /// Distinct states of the whole.
+    /// The number of distinct global states.
     pub states: usize,
-    /// Steps between them, those that lead back among them.
+    /// The number of transitions, including those to already visited states.
     pub transitions: u64,
-    /// The longest shortest way to a state.
+    /// The greatest breadth-first depth of any state.
     pub depth: usize,
-    /// Distinct states of one replica.
+    /// The number of distinct single-replica states.
     pub local_states: usize,
-    /// In how many states a block can be committed.
+    /// The number of states in which a block can be committed.
     pub with_commits: usize,
-    /// In how many states a block was certified and then a later one that does not descend from it.
+    /// The number of states in which a certified block was followed by a certified block that does not
+    /// descend from it.
     pub with_unlocks: usize,
     /// Whether all states within the bound were visited.
     pub complete: bool,
-    /// The first broken invariant, and how it came about.
+    /// The first violation and the trace that led to it.
     pub violation: Option<(String, Vec<String>)>,
 }
 
@@ -86,7 +93,7 @@ impl fmt::Display for Explored {
     }
 }
 
-/// What one honest replica has said, by view, as the messages' numbers.
+/// The IDs of the messages that one honest replica has sent, by view.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Said {
     votes: BTreeMap<View, (BlockId, u32)>,
@@ -94,26 +101,26 @@ struct Said {
     proposals: BTreeMap<View, u32>,
 }
 
-/// An honest replica in a state of the whole.
+/// An honest replica's part of a global state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Seat {
     state: State,
-    /// What it has said in the view that is not closed.
+    /// The ID of the set of messages that it has sent in the open view.
     said: u32,
 }
 
-/// A state of the whole.
+/// A global state of the model: the open view and all replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Whole {
-    /// The view in which replicas speak.
+    /// The view in which replicas currently send.
     view: View,
-    /// What can be heard of the views before.
+    /// The ID of the messages still deliverable from earlier views.
     past: u32,
     seats: [Seat; REPLICAS as usize],
 }
 
 impl Said {
-    /// The newest view that it is about.
+    /// Returns the latest view in which the replica has sent a message.
     fn newest(&self) -> Option<View> {
         let newest = [
             self.votes.keys().next_back(),
@@ -124,33 +131,34 @@ impl Said {
     }
 }
 
-/// What lives on of the closed views.
+/// The certificates and proposals that remain deliverable from closed views.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Past {
     certified: BTreeMap<View, QuorumCertificate>,
-    /// Timeout certificates of the last closed view: earlier ones lead nowhere.
+    /// The timeout certificates of the last closed view. Earlier ones have no effect.
     timed_out: Vec<TimeoutCertificate>,
     /// Proposals of certified blocks.
     proposals: Vec<(u8, u32)>,
 }
 
-/// What makes replicas equal at the beginning of a view: the place, the view, the highest QC, the lock, how often it was started.
+/// The key by which replicas are merged at the start of a view: index, view, highest QC, lock and restart
+/// count.
 type Likeness = (u8, View, (View, BlockId), View, u8);
 
-/// What can be heard, given what was said.
+/// The messages and certificates that can be delivered, given the messages sent so far.
 #[derive(Debug)]
 struct Heard {
-    /// A number that those share in which the same can be heard.
+    /// An ID shared by all states with the same deliverable messages.
     number: u32,
     messages: Vec<(u8, u32)>,
     certified: BTreeMap<View, QuorumCertificate>,
     timed_out: Vec<TimeoutCertificate>,
-    /// The newest block that can be committed, with its view (rule HS-C1, restated).
+    /// The latest committable block and its view (an independent implementation of rule HS-C1).
     committed: Option<(View, BlockId)>,
     broken: Option<String>,
 }
 
-/// The steps of one replica: how each ends, in which state, and what it has said then.
+/// The possible steps of one replica: the final event, the resulting state and the ID of its sent messages.
 type Steps = Rc<[(Event, State, u32)]>;
 
 #[derive(Debug)]
@@ -168,12 +176,12 @@ struct Search {
     heard_numbers: BTreeMap<Vec<(u8, u32)>, u32>,
     steps: BTreeMap<(View, State, u32, u32), Steps>,
     numbers: BTreeMap<Whole, usize>,
-    /// Each state with the one before it and the step between.
+    /// Each visited state, with its predecessor and the step that led to it.
     visited: Vec<(Whole, usize, u8, Event)>,
     explored: Explored,
 }
 
-/// Visits every state within the bound, until an invariant breaks.
+/// Visits every state within the bound, stopping at the first violation.
 #[must_use]
 pub fn explore(bound: Bound) -> Explored {
     let committee = committee(bound.protocol);
@@ -236,7 +244,8 @@ impl Search {
         self.explored.complete = self.explored.violation.is_none();
     }
 
-    /// Anybody's signature: the model holds all keys, and asks for those that were or may be given.
+    /// Signs as any replica. The model holds all keys, but only requests signatures that were or could be
+    /// made.
     fn sign(&self, at: u8, statement: Vec<u8>) -> Signature {
         let mut signatures = self.signatures.borrow_mut();
         *signatures.entry((at, statement)).or_insert_with_key(|(at, statement)| key(*at).sign(statement))
@@ -272,7 +281,7 @@ impl Search {
         }
     }
 
-    /// The beginning of the next view: nobody says anything in this one any more.
+    /// Closes the current view and returns the state at the start of the next one.
     fn close(&mut self, whole: &Whole, heard: &Heard) -> Whole {
         let view = whole.view;
         let mut past = Past { certified: heard.certified.clone(), ..Past::default() };
@@ -300,8 +309,8 @@ impl Search {
         next
     }
 
-    /// A replica with the same lock that has just started, and that voted and gave up in the view that is closed, for
-    /// whatever block.
+    /// Returns the canonical state for merging: a just-restarted replica with the same lock, which voted for
+    /// an arbitrary block in the closed view and timed it out.
     fn alike(&mut self, at: u8, view: View, state: State) -> State {
         let local = self.automaton.local(state);
         let (high_qc, lock, restarts) = (local.core.high_qc().get().clone(), local.lock(), local.restarts);
@@ -311,7 +320,7 @@ impl Search {
         }
         let genesis = QuorumCertificate::genesis(&self.committee);
         let block = |justify| Arc::new(Block::new(view, replica(leader(view)), justify, Payload::default()));
-        // A vote locks the view that justifies its block's parent. Neither block is ever certified.
+        // A vote locks on the view of the certificate in its block's parent. Neither block is ever certified.
         let parent = block(QuorumCertificate { view: lock, ..genesis.clone() });
         let voted = block(QuorumCertificate { height: parent.height(), block: parent.id(), ..genesis });
         let statement = statements::vote(&self.committee, view, voted.height(), voted.id());
@@ -348,7 +357,7 @@ impl Search {
         number
     }
 
-    /// All steps of a replica that end with something new said in the view.
+    /// Returns all steps of a replica that end with a new message in the current view.
     fn steps(&mut self, at: u8, whole: &Whole, heard: &Heard) -> Steps {
         let Seat { state, said, .. } = whole.seats[usize::from(at)];
         let asked = (whole.view, state, said, heard.number);
@@ -367,10 +376,10 @@ impl Search {
                 let broken = self.invariants_of_one(at, step.to, heard);
                 self.keep(broken);
                 if says != said {
-                    // What it says in a later view, it says when that view's turn has come.
+                    // Messages for a later view are explored when the search reaches that view.
                     let in_time = self.said[says as usize].newest() == Some(whole.view);
                     if in_time && whole.view.number() <= self.bound.views {
-                        // After its vote in the last view a replica has nothing left to say.
+                        // After voting in the last view, a replica has nothing more to send.
                         let is_done = whole.view.number() == self.bound.views
                             && !self.said[says as usize].votes.is_empty();
                         let to = if self.bound.merges && is_done {
@@ -394,13 +403,13 @@ impl Search {
         steps
     }
 
-    /// Keeps the first broken invariant; the way to it is added where it is known.
+    /// Records the first violation. Callers that have the trace add it later.
     fn keep(&mut self, broken: Option<String>) {
         let kept = self.explored.violation.take();
         self.explored.violation = kept.or(broken.map(|what| (what, Vec::new())));
     }
 
-    /// What can happen to a replica next.
+    /// Returns the events that can happen to a replica next.
     fn events(&mut self, at: u8, view: View, state: State, heard: &Heard) -> Vec<Event> {
         let mut events: Vec<Event> = heard
             .messages
@@ -408,7 +417,7 @@ impl Search {
             .map(|(from, message)| Event::Hears { from: *from, message: *message })
             .collect();
         let local = self.automaton.local(state);
-        // A replica that gives the last view up says nothing within the bound any more.
+        // A replica that times out the last view sends nothing more within the bound.
         if local.timer_runs() && view.number() < self.bound.views {
             events.push(Event::Timer);
         }
@@ -424,7 +433,8 @@ impl Search {
         events
     }
 
-    /// The answer to a fetch, once the certificate that it is for can be heard, as it can for whoever asks.
+    /// Builds the response to a block request if the target's certificate is deliverable, which holds for any
+    /// replica that sends such a request.
     fn answer(&mut self, request: u32, heard: &Heard) -> Option<u32> {
         let Message::BlockRequest(request_of) = self.automaton.said(request).clone() else { return None };
         let tip = heard.certified.values().find(|qc| qc.block == request_of.target)?.clone();
@@ -439,7 +449,7 @@ impl Search {
         Some(self.automaton.message(Message::BlockResponse(BlockResponse { blocks, tip })))
     }
 
-    /// A block as it was proposed, with the very certificate that can be heard here.
+    /// Returns a block as it was proposed, with the exact certificate that is deliverable in this state.
     fn heard_block(&self, id: BlockId, heard: &Heard) -> Option<Arc<Block>> {
         let proposed =
             heard.messages.iter().find_map(|(_, message)| match self.automaton.statement(*message) {
@@ -451,7 +461,8 @@ impl Search {
         proposed.or_else(|| self.automaton.block(id)).cloned()
     }
 
-    /// Adds what a replica sent to what it has said. What it says again of closed views is nothing new.
+    /// Adds a step's output to the replica's sent messages and checks for equivocation. Retransmissions for
+    /// closed views are ignored.
     fn say(&mut self, at: u8, view: View, before: u32, sent: &[Sent]) -> (u32, Option<String>) {
         let mut said = self.said[before as usize].clone();
         let mut first_broken = None;
@@ -506,7 +517,7 @@ impl Search {
         }
     }
 
-    /// What must hold of what was said.
+    /// Checks the invariants over all sent messages, and returns the violation if any.
     fn invariants_of_all(&mut self, whole: &Whole) -> Option<String> {
         let heard = self.heard(whole);
         if heard.broken.is_some() {
@@ -522,7 +533,7 @@ impl Search {
         })
     }
 
-    /// What must hold of a replica in a state that it can reach.
+    /// Checks the invariants of one reachable replica state, and returns the violation if any.
     fn invariants_of_one(&self, at: u8, state: State, heard: &Heard) -> Option<String> {
         let local = self.automaton.local(state);
         if local.core.forgotten().is_some() && self.bound.forgets != Some(at) {
@@ -562,7 +573,7 @@ impl Search {
     }
 }
 
-/// Whether anybody can enter the next view.
+/// Returns whether a certificate exists with which a replica can enter the next view.
 fn leads_on(view: View, heard: &Heard) -> bool {
     heard.certified.contains_key(&view) || heard.timed_out.iter().any(|tc| tc.view == view)
 }

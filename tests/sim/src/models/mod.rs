@@ -1,9 +1,10 @@
-//! Small exhaustive models: the production core in committees of four, over every schedule within a bound.
+//! Bounded model checking of the production consensus core: committees of four, over every schedule within a
+//! bound.
 //!
-//! They prove nothing beyond their bounds, and they know neither disks nor clocks: those are the simulator's.
-//! [`twins`] takes every protocol, [`breadth`] both HotStuffs, and [`pbft`] PBFT. All walk an [`automaton`],
-//! which asks the core itself for each step and remembers the answer. Invariant: a model takes nothing from the
-//! core's rules but its answers; what must hold is restated here.
+//! The models prove nothing beyond their bounds, and leave disks and clocks to the simulator. [`twins`]
+//! covers every protocol, [`breadth`] both HotStuff variants, and [`pbft`] PBFT. All use an [`automaton`],
+//! which runs the real core for each step and caches the result. Invariant: the models use only the core's
+//! outputs, and implement the checked properties independently.
 
 pub mod automaton;
 pub mod breadth;
@@ -14,13 +15,13 @@ use quorate_consensus::Config;
 use quorate_types::{Committee, Digest, Epoch, Protocol, ReplicaIndex, SecretKey, View};
 use std::sync::Arc;
 
-/// How many replicas a model has: the fewest of which one may be Byzantine.
+/// The committee size in every model: the smallest that tolerates one Byzantine replica.
 pub const REPLICAS: u8 = 4;
 
-/// How many votes decide among four of which one may lie.
+/// The quorum size for four replicas with one Byzantine.
 const QUORUM: usize = 3;
 
-/// The secret key of a place.
+/// Returns the secret key of the replica at an index.
 fn key(place: u8) -> SecretKey {
     SecretKey::from_seed(&[place + 1; 32])
 }
@@ -43,7 +44,7 @@ fn place(replica: ReplicaIndex) -> u8 {
     u8::try_from(replica.place()).expect("a model has four replicas")
 }
 
-/// Who leads a view, restated from the rules: each in turn.
+/// Returns the leader of a view. This is an independent implementation of the round-robin rule.
 fn leader(view: View) -> u8 {
     u8::try_from(view.number() % u64::from(REPLICAS)).expect("it is below four")
 }

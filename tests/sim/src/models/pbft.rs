@@ -1,12 +1,15 @@
-//! Breadth first over everything that replicas can say within a few views and heights of PBFT, over production cores.
+//! A breadth-first search of every message that production cores can send within a few views and heights of
+//! PBFT.
 //!
-//! What was said stays said, and anyone may hear it at any time or never. So replicas affect each other only by the set of their
-//! [statements](said), and that set is the state of the whole. To find what a replica can say next, the search walks every way
-//! from its first start on which it says exactly what it has said, over all that it can [hear](heard). This includes ways on which it
-//! hears a message sooner than it could have, which only adds behaviour.
+//! A sent message remains available, and any replica may receive it at any time or never. Replicas therefore
+//! affect each other only through the set of their signed statements, and that set is the global state. To
+//! find what a replica can send next, the search follows every path from its first start on which it sends
+//! exactly its current statements, using all messages deliverable to it. Some paths deliver a message earlier
+//! than was possible, which only adds behaviours.
 //!
-//! Two things are assumed: nothing depends on who signed a certificate, and a message on which a replica does not act yet may as
-//! well come later. The twins and the simulator assume neither. Invariant: every set of statements that can be reached is visited, once.
+//! The search assumes that behaviour never depends on who signed a certificate, and that a message that a
+//! replica does not act on yet can equally arrive later. The twins model and the simulator assume neither.
+//! Invariant: every reachable set of statements is visited exactly once.
 
 mod heard;
 mod said;
@@ -25,44 +28,44 @@ use heard::{Heard, Network};
 use quorate_types::Protocol;
 use said::{Phase, Said, Statement};
 
-/// What is explored.
+/// The parameters and limits of a PBFT search.
 #[derive(Clone, Debug)]
 pub struct Bound {
-    /// Who is Byzantine.
+    /// The indices of the Byzantine replicas.
     pub byzantine: Vec<u8>,
-    /// The last view that anyone speaks in.
+    /// The last view in which replicas send messages.
     pub views: u64,
-    /// The last height of which anything is heard.
+    /// The last height for which messages are delivered.
     pub heights: u64,
-    /// How often each honest replica may crash and start again with its journal.
+    /// The maximum number of times each honest replica may crash and restart with its journal.
     pub restarts: u8,
-    /// A planted fault: this replica may crash once and start again without its journal.
+    /// An injected bug: this replica may crash once and restart without its journal.
     pub forgets: Option<u8>,
 }
 
-/// What was explored.
+/// The statistics of a PBFT search.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Explored {
-    /// Distinct sets of statements.
+    /// The number of distinct sets of statements.
     pub states: usize,
-    /// Distinct states of one replica.
+    /// The number of distinct single-replica states.
     pub local_states: usize,
-    /// In how many states the last height is decided.
+    /// The number of states in which the last height is decided.
     pub with_all_decided: usize,
-    /// In how many states a decided block is decided again in a later view.
+    /// The number of states in which a decided block is decided again in a later view.
     pub with_carried_over: usize,
 }
 
-/// A broken invariant.
+/// An invariant violation found by the PBFT search.
 #[derive(Clone, Debug)]
 pub struct Violation {
-    /// Which one.
+    /// A description of the violated invariant.
     pub what: String,
-    /// What each replica had said by then.
+    /// The statements that each replica had sent at that point.
     pub said: Vec<String>,
 }
 
-/// What a replica does on one delivery.
+/// A replica's response to one delivery: its new state and the statements it sends.
 #[derive(Clone, Debug)]
 struct Reaction {
     to: State,
@@ -75,16 +78,17 @@ struct Search<'a> {
     automaton: Automaton,
     network: Network,
     starts: BTreeMap<u8, Reaction>,
-    /// By state and delivery.
+    /// Cached reactions, keyed by state and delivery.
     reactions: BTreeMap<(State, usize), Option<Reaction>>,
-    /// What a replica has said after its next step, by what it can hear and what it has said before.
+    /// A replica's possible statement sets after its next step, keyed by its available deliveries and its
+    /// current statements.
     successors: BTreeMap<(Vec<usize>, Said), Vec<Said>>,
 }
 
 /// Visits every state within the bound.
 ///
 /// # Errors
-/// The first [`Violation`], which is one of those that take the fewest steps.
+/// Returns the first [`Violation`] found, which has a shortest trace.
 pub fn explore(bound: &Bound) -> Result<Explored, Violation> {
     let mut search = Search::new(bound);
     let mut first: [Said; REPLICAS as usize] = Default::default();
@@ -134,13 +138,13 @@ impl<'a> Search<'a> {
         search
     }
 
-    /// What a replica may have said after it next says something new.
+    /// Returns the statement sets that a replica can have after it next sends something new.
     fn successors(&mut self, at: u8, said: &Said, heard: &Heard<'_>) -> Result<Vec<Said>, String> {
         let asked = (self.network.deliveries(at, heard, &mut self.automaton), Rc::clone(said));
         if let Some(known) = self.successors.get(&asked) {
             return Ok(known.clone());
         }
-        // Which of its statements a replica has made on a way is a set of bits.
+        // A bit set tracks which of its statements the replica has sent on a path.
         let bits = |says: &[Statement]| -> u64 {
             said.iter().enumerate().filter(|(_, it)| says.contains(it)).map(|(place, _)| 1 << place).sum()
         };
@@ -175,7 +179,8 @@ impl<'a> Search<'a> {
         reaction
     }
 
-    /// A step without what it says above the last height; `None` if it leaves the last view or restarts once too often.
+    /// Drops a step's statements above the last height. Returns `None` if the step goes past the last view or
+    /// exceeds the restart limit.
     fn within_bound(&self, step: &Step) -> Option<Reaction> {
         let Bound { views, heights, restarts, forgets, .. } = *self.bound;
         let says = step.sent.iter().filter_map(|sent| Statement::of(self.automaton.said(sent.message)));
@@ -185,7 +190,8 @@ impl<'a> Search<'a> {
         is_within.then_some(Reaction { to: step.to, says })
     }
 
-    /// One block is prepared in a slot, and from a block's decision on nothing is prepared beside it.
+    /// Checks that at most one block is prepared per slot, and that no conflicting block is prepared after a
+    /// decision.
     fn check_certificates(&self, heard: &Heard<'_>) -> Result<(), String> {
         let descends = |block, from| self.automaton.descends(block, from);
         for (one, other) in

@@ -1,14 +1,17 @@
-//! All scripts of twins and partitions (Bano et al., "Twins: BFT Systems Made Robust", 2021): one replica or more is
-//! two processes with one key, and for each of the first stages every partition of the processes in two is tried. A
-//! *stage* is a view; in PBFT, where views last, the next height begins one as well as the next view does.
+//! Enumerates all twin and partition scripts (Bano et al., "Twins: BFT Systems Made Robust", 2021). One or
+//! more replicas run as two processes with the same key, and every two-way partition of the processes is
+//! tried for each of the first stages. A *stage* is a view. In PBFT, where views are long-lived, a new height
+//! also starts a new stage.
 //!
-//! A message passes when the partition of its stage leaves both processes on one side. Within a stage messages arrive
-//! in the order of sending; what a partition keeps apart is lost. When nothing moves any more, all timers end; when
-//! that moves nothing either, the partition of the lowest stage heals, and then those after it. After the scripted stages all are connected,
-//! and every honest replica must commit. Leaders rotate as ever, so which views a twin leads is which replica it is.
+//! A message is delivered if its stage's partition puts both processes on the same side, and is lost
+//! otherwise. Within a stage, messages arrive in send order. When no message is in flight, all timers expire.
+//! If that makes no progress, the partition of the lowest stage heals, followed by the later ones. After the
+//! scripted stages all processes are connected, and every honest replica must commit. Leaders rotate as
+//! usual, so a twin's index determines which views it leads.
 //!
-//! Symmetry: a partition and its complement are one. Scripts that led to the same state of all processes, with the same
-//! messages under way, are followed once from there. Invariant: every script within the bound is covered.
+//! Symmetry reduction: a partition and its complement are equivalent, and scripts that reach the same process
+//! states with the same messages in flight are continued only once. Invariant: every script within the bound
+//! is covered.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -23,43 +26,43 @@ use super::{
 use quorate_consensus::{BlockId, Slot};
 use quorate_types::{Millis, Protocol};
 
-/// Healed, a cluster of four commits within so many ends of all timers: each replica leads a view in that time, and
-/// one of them, with a link that comes up again, helps whoever is behind.
+/// The maximum number of timer rounds until a healed cluster of four commits. In that time each replica leads
+/// a view, and a restored link lets a lagging replica catch up.
 const MOST_ROUNDS: u8 = 24;
 
-/// What is enumerated.
+/// The parameters and limits of a twins enumeration.
 #[derive(Clone, Debug)]
 pub struct Bound {
-    /// By which protocol the replicas agree.
+    /// The consensus protocol.
     pub protocol: Protocol,
-    /// Which replicas are twins.
+    /// The indices of the replicas that run as twins.
     pub twins: Vec<u8>,
-    /// For how many stages every partition is tried.
+    /// The number of stages for which every partition is tried.
     pub stages: u32,
 }
 
-/// What was enumerated.
+/// The statistics and result of a twins enumeration.
 #[derive(Clone, Debug, Default)]
 pub struct Enumerated {
-    /// How many scripts were covered.
+    /// The number of scripts covered.
     pub scripts: u64,
-    /// How many distinct ends they had, from there on followed once.
+    /// The number of distinct final states. Each was run to completion once.
     pub ends: u64,
-    /// Distinct states of all processes at which a partition was chosen.
+    /// The number of distinct global states in which a partition was chosen.
     pub states: usize,
-    /// Steps of one process.
+    /// The total number of single-process steps.
     pub steps: u64,
-    /// Distinct states of one process.
+    /// The number of distinct single-process states.
     pub local_states: usize,
-    /// At how many ends a block was committed within the scripted stages.
+    /// The number of final states in which a block from the scripted stages was committed.
     pub with_commits: u64,
-    /// At how many choices an honest replica's lock was on a block that another honest lock does not build on.
+    /// The number of partition choices at which two honest replicas were locked on conflicting blocks.
     pub with_forks: u64,
-    /// At how many ends one of those locks had given way.
+    /// The number of final states in which one of those conflicting locks had been abandoned.
     pub with_unlocks: u64,
-    /// At how many ends twins had signed contradicting votes.
+    /// The number of final states in which twins had signed conflicting votes.
     pub with_contradictions: u64,
-    /// The first broken invariant, and its script: for each stage the processes on the first side.
+    /// The first violation and its script, which lists the processes on the first side for each stage.
     pub violation: Option<(String, Vec<Vec<usize>>)>,
 }
 
@@ -74,22 +77,22 @@ impl fmt::Display for Enumerated {
     }
 }
 
-/// The processes with the messages between them.
+/// The states of all processes and the messages in flight between them.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct World {
     processes: Vec<State>,
-    /// Under way: the sending process, to whom, what.
+    /// The messages in flight: sending process, recipient and message ID.
     under_way: VecDeque<(usize, Option<u8>, u32)>,
-    /// The partitions of the first stages: a bit for each process on the second side.
+    /// The partition of each scripted stage, as a bit mask of the processes on the second side.
     script: Vec<u8>,
-    /// Up to which stage partitions have healed.
+    /// The highest stage whose partition has healed.
     healed: u64,
     rounds: u8,
     /// Whether the scripted stages are over.
     scripted: bool,
-    /// The processes' stages when the timers last ended.
+    /// The stage of each process when the timers last expired.
     before: Vec<u64>,
-    /// A fork of locks came up.
+    /// A locked block that conflicted with the highest lock, if that has occurred.
     forked: Option<BlockId>,
     contradicted: bool,
     votes: BTreeSet<(Slot, u8, BlockId)>,
@@ -98,20 +101,21 @@ struct World {
 #[derive(Debug)]
 struct Enumeration {
     bound: Bound,
-    /// Whose key each process has.
+    /// The replica index, and therefore the key, of each process.
     places: Vec<u8>,
     automaton: Automaton,
     seen: BTreeSet<World>,
     enumerated: Enumerated,
 }
 
-/// Covers every script within the bound, until an invariant breaks.
+/// Runs every script within the bound, stopping at the first violation.
 #[must_use]
 pub fn enumerate(bound: Bound) -> Enumerated {
     let places: Vec<u8> = (0..REPLICAS).chain(bound.twins.iter().copied()).collect();
     let mut enumeration = Enumeration {
         places,
-        // In PBFT a quorum never waits for a timer: without an end, whoever is behind would never have time to ask.
+        // In PBFT a quorum never waits for a timer. Without a command limit, a lagging replica would never
+        // get a turn to request blocks.
         automaton: Automaton::new(committee(bound.protocol), 0).with_commands(bound.stages + 2),
         seen: BTreeSet::new(),
         enumerated: Enumerated::default(),
@@ -155,7 +159,7 @@ impl Enumeration {
         }
     }
 
-    /// Follows a script until its next partition must be chosen: gives the world with each choice.
+    /// Runs a script until the next partition must be chosen, and returns one state per choice.
     fn follow(&mut self, mut world: World) -> Vec<World> {
         loop {
             if self.ends(&world) {
@@ -201,7 +205,7 @@ impl Enumeration {
         }
     }
 
-    /// The world with each partition of the next stage, unless it was met before.
+    /// Returns one state per partition of the next stage, or none if this state was already visited.
     fn choices(&mut self, mut world: World) -> Vec<World> {
         let locks: Vec<_> = self.honest(&world).map(|local| local.core.high_qc().get()).collect();
         let highest = locks.iter().max_by_key(|qc| qc.view).expect("some are honest");
@@ -222,8 +226,8 @@ impl Enumeration {
             .collect()
     }
 
-    /// Whether no script led here before. Partitions of stages that every process has left decide nothing any more, but in
-    /// PBFT, where votes of an earlier stage still decide.
+    /// Returns whether no earlier script reached this state. Partitions of stages that every process has left
+    /// are ignored, except in PBFT, where votes from an earlier stage still count.
     fn is_new(&mut self, world: &World) -> bool {
         let lowest = match self.bound.protocol {
             Protocol::HotStuff2 | Protocol::ChainedHotStuff => self.stages(world).into_iter().min(),
@@ -235,7 +239,8 @@ impl Enumeration {
         self.seen.insert(likeness)
     }
 
-    /// All timers end; when that changed nothing the last time, links come up again and the stage's partition heals.
+    /// Expires all timers. If that made no progress last time, reconnects the links and heals the stage's
+    /// partition instead.
     fn wait(&mut self, world: &mut World) {
         world.rounds += 1;
         let stages = self.stages(world);
@@ -281,7 +286,8 @@ impl Enumeration {
         }
     }
 
-    /// The stage whose partition a message meets: that of what it says, or where its sender is.
+    /// Returns the stage whose partition applies to a message: the stage of its statement, or else the
+    /// sender's current stage.
     fn stage_of(&self, world: &World, from: usize, message: u32) -> u64 {
         match self.automaton.statement(message) {
             Statement::Proposal(proposal) => stage(Slot::view(proposal.block.view())),
@@ -304,12 +310,12 @@ impl Enumeration {
         states.filter(|(_, at)| !self.bound.twins.contains(at)).map(|(state, _)| self.automaton.local(*state))
     }
 
-    /// Whether every honest replica has committed a block of a stage after the scripted ones.
+    /// Returns whether every honest replica has committed a block from after the scripted stages.
     fn ends(&self, world: &World) -> bool {
         self.honest(world).all(|local| local.committed.last().is_some_and(|block| !self.is_scripted(*block)))
     }
 
-    /// Whether a block is of a scripted stage.
+    /// Returns whether a block belongs to a scripted stage.
     fn is_scripted(&self, block: BlockId) -> bool {
         let block = self.automaton.block(block).expect("whoever commits a block has it");
         stage(self.automaton.slot(block.view(), block.height())) <= u64::from(self.bound.stages)
@@ -325,7 +331,7 @@ impl Enumeration {
         self.enumerated.with_contradictions += u64::from(world.contradicted);
     }
 
-    /// What must hold after every message.
+    /// Checks the invariants after a message, and returns the violation if any.
     fn invariants(&self, world: &World) -> Option<String> {
         let longest =
             self.honest(world).map(|local| &local.committed).max_by_key(|committed| committed.len())?;
@@ -345,17 +351,17 @@ impl Enumeration {
     }
 }
 
-/// All clocks agree, and every round of timers ends after the longest of them.
+/// Returns the current time. All clocks agree, and each timer round lasts as long as the longest timer.
 fn now(world: &World) -> Millis {
     Millis::new(TIMER_ENDS.as_millis() * u64::from(world.rounds))
 }
 
-/// The stage of a slot.
+/// Returns the stage of a slot.
 const fn stage(slot: Slot) -> u64 {
     slot.view.number() + slot.height.number().saturating_sub(1)
 }
 
-/// Whether a message of a stage passes between two processes.
+/// Returns whether a message of this stage is delivered between two processes.
 fn passes(world: &World, stage: u64, from: usize, to: usize) -> bool {
     let place = usize::try_from(stage).ok().and_then(|stage| stage.checked_sub(1));
     match place.and_then(|place| world.script.get(place)) {

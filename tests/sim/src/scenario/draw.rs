@@ -1,7 +1,8 @@
-//! Draws a scenario from its seed: each kind of fault from a stream of its own.
+//! Generates a scenario from its seed. Each kind of fault uses a separate random stream.
 //!
-//! Invariant: what one cause draws depends on the seed, the committee's size and the run's length, and on no other
-//! cause but this: nobody's disk is damaged who is an adversary, and clients choose replicas that keep to the rules.
+//! Invariant: the values drawn from one stream depend only on the seed, the committee size and the run
+//! length, with two exceptions. An adversary's disk is never damaged, and clients submit only to honest
+//! replicas.
 
 use std::sync::Arc;
 
@@ -17,14 +18,14 @@ use crate::{
 };
 use quorate_types::{CommitteeSize, Protocol, ReplicaIndex};
 
-/// A short run: faults follow each other within a second or so.
+/// The range of durations of a short run, in which faults are about a second apart.
 const SHORT_MS: (u64, u64) = (3_000, 30_000);
 
-/// A long one: minutes, with the same faults further apart.
+/// The range of durations of a long run, which lasts minutes and has the same faults further apart.
 const LONG_MS: (u64, u64) = (120_000, 1_500_000);
 
-/// Of a thousand runs of a committee so many are long. The work grows with the square of the size, so larger ones have
-/// fewer, and the largest none.
+/// Returns how many runs in 1000 are long for this committee size. The cost grows with the square of the
+/// size, so larger committees have fewer long runs and the largest have none.
 const fn long_per_mille(replicas: usize) -> u64 {
     match replicas {
         0..=4 => 650,
@@ -35,13 +36,13 @@ const fn long_per_mille(replicas: usize) -> u64 {
     }
 }
 
-/// The time over which a short run draws one handful of each kind of faults.
+/// The period for which a short run generates one group of faults of each kind.
 const SHORT_HANDFUL_MS: u64 = 20_000;
 
-/// The same in a long run.
+/// The period for which a long run generates one group of faults of each kind.
 const LONG_HANDFUL_MS: u64 = 90_000;
 
-/// How long a run is, and how dense its faults.
+/// The duration of a run, which also determines the density of its faults.
 #[derive(Clone, Copy)]
 struct Length {
     heal_ms: u64,
@@ -55,33 +56,34 @@ impl Length {
         Self { heal_ms: stream.between(first, last), is_long }
     }
 
-    /// How many faults there are of a kind of which a handful has up to `most`.
+    /// Returns a random total for one kind of fault, with fewer than `most` in each period.
     fn count(self, stream: &mut Stream, most: u64) -> u64 {
         let handful_ms = if self.is_long { LONG_HANDFUL_MS } else { SHORT_HANDFUL_MS };
         (0..=self.heal_ms / handful_ms).map(|_| stream.below(most)).sum()
     }
 
-    /// When something happens.
+    /// Returns a random time before all faults end.
     const fn moment(self, stream: &mut Stream) -> u64 {
         stream.below(self.heal_ms)
     }
 }
 
 impl Scenario {
-    /// The scenario of a seed; without a number of replicas it is a small one: 4, 5, 6 or 7, sometimes 1 or 10.
+    /// Generates the scenario of a seed. If `replicas` is `None`, the committee has 4 to 7 replicas, or
+    /// occasionally 1 or 10.
     ///
     /// # Panics
-    /// When no committee has that many replicas.
+    /// Panics if `replicas` is not a valid committee size.
     #[must_use]
     pub fn of_seed(seed: u64, replicas: Option<usize>) -> Self {
         Self::with_adversaries(seed, replicas, &[])
     }
 
-    /// The same with adversaries of these kinds only, as many as may be; of all kinds, and some or none of them,
-    /// when the list is empty.
+    /// Generates the scenario of a seed with f adversaries of the given kinds. If `kinds` is empty, there are
+    /// zero to f adversaries of any kind.
     ///
     /// # Panics
-    /// When no committee has that many replicas.
+    /// Panics if `replicas` is not a valid committee size.
     #[must_use]
     pub fn with_adversaries(seed: u64, replicas: Option<usize>, kinds: &[AdversaryKind]) -> Self {
         let mut stream = Stream::new(seed, Cause::Scenario, 0);
@@ -141,7 +143,8 @@ impl Scenario {
         scenario
     }
 
-    /// Half of the twins have one partition for ever, the others one every few seconds.
+    /// Assigns each honest replica to a twin instance. In half of the runs the assignment is fixed, and in
+    /// the rest it changes every few seconds.
     fn draw_sides(&self, stream: &mut Stream, everybody: &[ReplicaIndex]) -> Sides {
         let mut draw = || {
             let side = |stream: &mut Stream| if stream.chance(500) { Side::Left } else { Side::Right };
@@ -177,7 +180,7 @@ impl Scenario {
             .collect()
     }
 
-    /// When the damaged disks are damaged, and of when their older copies are.
+    /// Schedules, for each damaged disk, when it is copied and when it is damaged.
     fn draw_damages(&self, length: Length) -> Vec<(u64, Fault)> {
         let mut stream = Stream::new(self.seed, Cause::Damage, 1);
         let damages = self.damaged.iter().copied().flat_map(|(replica, damage)| {
@@ -189,7 +192,8 @@ impl Scenario {
         damages.collect()
     }
 
-    /// Whose wall clock is set, by up to an hour either way, where that is one fault more that the committee bears.
+    /// May set one replica's wall clock wrong by up to an hour in either direction, if the committee can
+    /// tolerate one more faulty replica.
     fn draw_wall_clocks(
         &self,
         length: Length,
@@ -207,7 +211,8 @@ impl Scenario {
         vec![(length.moment(&mut stream), Fault::SetClock { replica, skew_ms })]
     }
 
-    /// A sound replica that has never signed anything and starts when the others have been at work for a while.
+    /// May choose an honest replica with an undamaged disk to join late. It has signed nothing when it
+    /// starts.
     fn draw_join(&self, everybody: &[ReplicaIndex]) -> Option<(ReplicaIndex, u64)> {
         let mut stream = Stream::new(self.seed, Cause::Join, 0);
         let sound: Vec<_> = everybody.iter().copied().filter(|replica| self.is_sound(*replica)).collect();
@@ -219,7 +224,7 @@ impl Scenario {
     fn draw_submissions(&self, length: Length, everybody: &[ReplicaIndex]) -> Vec<Submission> {
         let mut stream = Stream::new(self.seed, Cause::Workload, 0);
         let honest: Vec<_> = everybody.iter().copied().filter(|replica| self.is_sound(*replica)).collect();
-        // A long run needs commands all along, and no more of them where the control cycle has its own.
+        // A long run needs commands throughout, but fewer if the control cycle also submits commands.
         let (least_ms, most_ms) = match (length.is_long, &self.telemetry) {
             (true, Some(_)) => (20_000, 60_000),
             (true, None) => (4_000, 9_000),
@@ -244,7 +249,8 @@ impl Scenario {
     }
 }
 
-/// A quarter of the seeds name batches: tricks with outlines spoil the proposals that other attacks need.
+/// Enables batches for a quarter of the seeds only, because attacks on block outlines invalidate the
+/// proposals that other attacks need.
 fn batches(seed: u64) -> Option<BatchTrick> {
     let mut stream = Stream::new(seed, Cause::Batches, 0);
     (seed % 8 >= 6).then(|| BatchTrick::ALL[stream.index(BatchTrick::ALL.len())])
@@ -254,7 +260,7 @@ fn any(stream: &mut Stream, everybody: &[ReplicaIndex]) -> ReplicaIndex {
     everybody[stream.index(everybody.len())]
 }
 
-/// Links that are cut one way, and partitions.
+/// Generates one-way link cuts and partitions.
 fn draw_cuts(seed: u64, length: Length, everybody: &[ReplicaIndex]) -> Vec<(u64, Fault)> {
     let mut stream = Stream::new(seed, Cause::Links, 0);
     let cuts = length.count(&mut stream, 8);
@@ -280,7 +286,7 @@ fn draw_crashes(seed: u64, length: Length, everybody: &[ReplicaIndex]) -> Vec<(u
         let at_ms = length.moment(&mut stream);
         let crash = if stream.chance(300) { Crash::Process } else { Crash::Power };
         let away_ms = if stream.chance(600) { stream.between(1, 500) } else { stream.between(1, 10_000) };
-        // Now and then the power of all fails at once.
+        // Occasionally all replicas crash at once.
         let struck = if stream.chance(40) { everybody.to_vec() } else { vec![any(&mut stream, everybody)] };
         for replica in struck {
             let after_outputs = stream.below(40);
@@ -290,7 +296,7 @@ fn draw_crashes(seed: u64, length: Length, everybody: &[ReplicaIndex]) -> Vec<(u
     faults
 }
 
-/// Disks that fail for a while.
+/// Generates temporary disk failures.
 fn draw_failing_disks(seed: u64, length: Length, everybody: &[ReplicaIndex]) -> Vec<(u64, Fault)> {
     let mut stream = Stream::new(seed, Cause::Damage, 2);
     let failures = length.count(&mut stream, 4);
@@ -303,7 +309,7 @@ fn draw_failing_disks(seed: u64, length: Length, everybody: &[ReplicaIndex]) -> 
     (0..failures).map(draw).collect()
 }
 
-/// Clogged links, slow replicas, clocks that leap.
+/// Generates stalled links, slow replicas and clock jumps.
 fn draw_slowness(seed: u64, length: Length, everybody: &[ReplicaIndex]) -> Vec<(u64, Fault)> {
     let mut stream = Stream::new(seed, Cause::Slowness, 0);
     let slow = length.count(&mut stream, 5);
@@ -338,7 +344,7 @@ fn adversaries(
         .collect()
 }
 
-/// The one that committees begin with in one seed of two, and each other in one of four.
+/// Picks the default protocol for half of the seeds, and each other protocol for a quarter.
 fn protocol(seed: u64) -> Protocol {
     let mut stream = Stream::new(seed, Cause::Protocol, 0);
     match stream.below(4) {
@@ -348,7 +354,7 @@ fn protocol(seed: u64) -> Protocol {
     }
 }
 
-/// Small intervals in almost all seeds, so that checkpoints are many and the journals' beginnings go.
+/// Picks a small interval for almost all seeds, so that checkpoints are frequent and journals are truncated.
 fn checkpoint_interval(seed: u64) -> u64 {
     let mut stream = Stream::new(seed, Cause::Join, 1);
     if stream.chance(50) { 0 } else { stream.between(2, 12) }

@@ -26,27 +26,28 @@ use quorate_execute::agent::{Freshness, check_entitlement, entry_of, stale_after
 use quorate_knowledge::fold::roster;
 use quorate_types::{Digest, Millis, Shard, TargetId};
 
-/// How often targets are read and reported. No cluster here has a shorter `stale_after`.
+/// The interval at which targets are read and reported. No simulated cluster has a shorter `stale_after`.
 pub(super) const OBSERVE_EVERY: Seconds = 20;
 
-/// How soon everything is sent again after too few replicas took a report.
+/// The delay before all observations are resent after too few replicas accepted a report.
 const RETRY_AFTER: Seconds = 3;
 
-/// The `stale_after` in the agent's file. It fits the first times of a run that changes them.
+/// The `stale_after` in the agent's configuration file. It suits the initial timing settings of a run that
+/// changes them.
 const OWN_STALE_AFTER: Millis = Millis::from_secs(30);
 
 #[derive(Debug)]
 pub(super) struct Agent {
-    /// One for each of the scenario's watches.
+    /// One worker for each of the scenario's watches.
     workers: Vec<Worker>,
     owners: BTreeSet<String>,
     roots: Roots,
     head: Option<Certified<Head>>,
-    /// The newest confirmed roster and its digest. It is saved, so it outlasts a restart.
+    /// The newest confirmed roster and its digest. It is persisted, so it survives a restart.
     roster: Option<(Roster, Digest)>,
     /// `None` while the agent is down.
     freshness: Option<Freshness>,
-    /// When all observations are sent again.
+    /// The time at which all observations are next resent.
     all_due: Seconds,
 }
 
@@ -111,7 +112,7 @@ impl Agent {
         changes
     }
 
-    /// Reads the state files back.
+    /// Starts the agent and reloads its state files.
     fn start(&mut self, monotonic: Millis) -> Freshness {
         self.workers.iter_mut().for_each(Worker::restart);
         self.all_due = 0;
@@ -142,7 +143,8 @@ impl Agent {
         self.roster.as_ref().is_some_and(|(_, digest)| named.is_none_or(|named| named == *digest))
     }
 
-    /// Fetches the roster that the head names. A head of rules 2 names none, so it is fetched with each of them.
+    /// Fetches the roster that the head references. Under rules 2 a head references none, so the roster is
+    /// fetched with every head.
     fn fetch_roster(&mut self, cluster: &Cluster) {
         let Some(named) = self.head.as_ref().map(|head| head.document().roster) else { return };
         if named.is_some() && self.is_roster_confirmed() {

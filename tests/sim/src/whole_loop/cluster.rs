@@ -52,12 +52,13 @@ impl Cluster {
         self.running().count() >= self.size.quorum()
     }
 
-    /// Returns whether f + 1 replicas are up, without which an agent accepts no answer.
+    /// Returns whether at least f + 1 replicas are up. With fewer, an agent accepts no response.
     pub(super) fn answers_agents(&self) -> bool {
         self.running().count() >= self.size.one_honest()
     }
 
-    /// Posts the agent's report to all replicas. It is ordered if all of it is news to one. Returns the news of the others.
+    /// Posts the agent's report to all replicas. The report is ordered if all its observations are new to
+    /// some replica. Returns the targets whose observations are new to the other replicas.
     pub(super) fn post_state_report(&mut self, report: &StateReport, now: Seconds) -> BTreeSet<TargetId> {
         let (mut all_news, mut is_ordered) = (BTreeSet::new(), false);
         for process in self.replicas.iter_mut().filter_map(|replica| replica.process.as_mut()) {
@@ -80,15 +81,16 @@ impl Cluster {
         self.pending.push_back((now, command));
     }
 
-    /// Returns whether a command that was submitted up to this time still waits.
+    /// Returns whether a command that was submitted at or before this time is still pending.
     pub(super) fn has_pending(&self, submitted: Seconds) -> bool {
         self.pending.front().is_some_and(|(oldest, _)| *oldest <= submitted)
     }
 
-    /// Runs for one second. Returns what the replicas folded, decided and warned of, each with the replica's index.
+    /// Runs for one second. Returns the replicas' folded blocks, decisions and warnings, each with the
+    /// replica's index.
     pub(super) fn step(&mut self, scenario: &Scenario, now: Seconds) -> Vec<(usize, Output)> {
         let (mut outputs, mut events) = (Vec::new(), Vec::new());
-        // Statements of conduct cost CPU time, and only the threat level needs them.
+        // Conduct statements cost CPU time, and only the threat level needs them.
         let heard =
             scenario.has_standby_root().then(|| Vec::from_iter(self.running().map(|(it, _)| it.me())));
         self.replicas.iter_mut().for_each(|replica| replica.tick(heard.as_deref()));
@@ -106,7 +108,8 @@ impl Cluster {
                     let sender = self.replicas[from].me();
                     let peers = self.replicas.iter_mut().filter(|replica| replica.index != from);
                     for peer in peers.filter_map(|replica| replica.process.as_mut()) {
-                        // A replica that catches up still signs for an epoch that has ended, and its peers refuse that.
+                        // A replica that is catching up still signs for an epoch that has ended, and its
+                        // peers refuse those signatures.
                         let _ = peer.cycle.receive(sender, endorsement.clone());
                     }
                 } else {

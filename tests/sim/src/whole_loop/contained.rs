@@ -1,6 +1,8 @@
-//! The invariants **Contained** and **Entitled**: every change that the agent makes to a target is one that it may make.
+//! The invariants **Contained** and **Entitled**: every change that the agent makes to a target is within its
+//! limits and authorized.
 //!
-//! They are checked where plans take effect, against the world's record. `docs/simulator.md` lists the exceptions.
+//! They are checked against the ground truth when a plan is applied. `docs/simulator.md` lists the
+//! exceptions.
 
 use super::{
     engine::{DAGS, MIN_SLOTS},
@@ -17,19 +19,21 @@ use quorate_documents::{
 };
 use quorate_types::CycleNumber;
 
-/// How much shorter a limit may be in true time. Limits count in agreed time, which lags and moves in windows.
+/// The amount by which a time limit may be shorter in true time. Limits are measured in agreed time, which
+/// lags and advances one window at a time.
 const AGREED_LAG: Seconds = 2 * WINDOW + 2;
 
-/// How soon after its decision a plan must be undone for the cluster to learn of that within the policy's cooldown.
+/// The time after a plan's decision within which it must be undone for the cluster to detect that during the
+/// policy's cooldown.
 const UNDONE_WITHIN: Seconds = 15;
 
-/// When, after a plan's decision, the cluster has learned that it was undone.
+/// The time after a plan's decision by which the cluster has detected that the plan was undone.
 const UNDO_KNOWN_AFTER: Seconds = 50;
 
-/// After how many undone plans a target must be left alone.
+/// The number of undone plans after which quorate must stop changing a target.
 pub(super) const MAX_UNDONE: usize = 3;
 
-/// The world's record of all targets' plans, by watch.
+/// The true history of each target's plans, indexed by watch.
 #[derive(Debug)]
 pub(super) struct Containment(Vec<Record>);
 
@@ -39,15 +43,16 @@ struct Record {
     plans: Vec<DecidedPlan>,
     /// The last plan that changed the target, and when it first did.
     applied: Option<(CycleNumber, Seconds)>,
-    /// Since when the agent has no right to change the target.
+    /// The time since which the agent has not been authorized to change the target.
     unentitled_since: Option<Seconds>,
-    /// How many plans were undone, as far as the cluster must know.
+    /// The number of undone plans that the cluster must have detected.
     undone: usize,
-    /// Whether any was, or made things worse.
+    /// Whether any plan was undone or made things worse.
     is_setback: bool,
-    /// How many plans have changed the target.
+    /// The number of plans that have changed the target.
     changes: u32,
-    /// Whether the last change was a rollback on stale heads, so that its plan may return.
+    /// Whether the last change was a rollback caused by stale heads, in which case its plan may be applied
+    /// again.
     is_rolled_back: bool,
     /// The newest plan from before the target's removal.
     removed_through: Option<CycleNumber>,
@@ -59,7 +64,8 @@ struct DecidedPlan {
     at: Seconds,
     desired: DesiredState,
     is_rollback: bool,
-    /// Why it must not change its target. A plan that finds the target in its state already does no harm.
+    /// The reason why the plan must not change its target, if any. The plan is harmless if the target is
+    /// already in the desired state.
     objection: Option<&'static str>,
 }
 
@@ -68,12 +74,13 @@ impl Containment {
         Self(vec![Record::default(); scenario.watches.len()])
     }
 
-    /// Returns the time before which a target's failures are answered, by a plan or by a person.
+    /// Returns the time up to which a target's failures were already handled, by a plan or a manual change.
     pub(super) fn answered_until(&self, watch: usize, target: &Target) -> Seconds {
         self.0[watch].applied.map(|(_, at)| at).max(target.changed_by_hand).unwrap_or(0)
     }
 
-    /// Records a plan. `is_repeated` says that its reason holds only with failures that were answered.
+    /// Records a plan. `is_repeated` means that the plan is justified only by failures that were already
+    /// handled.
     pub(super) fn note_plan(
         &mut self,
         scenario: &Scenario,
@@ -94,21 +101,23 @@ impl Containment {
         self.0[watch].plans.push(DecidedPlan { seq, at: now, desired, is_rollback, objection });
     }
 
-    /// Forgets the plans of a target that was removed. If it returns, it is a new one.
+    /// Clears the plans of a removed target. If it is added again, it counts as a new target.
     pub(super) fn forget(&mut self, watch: usize) {
         let Record { unentitled_since, removed_through, ref plans, .. } = self.0[watch];
         let removed_through = plans.last().map(|plan| plan.seq).or(removed_through);
         self.0[watch] = Record { unentitled_since, removed_through, ..Record::default() };
     }
 
-    /// Forgets what people have undone, because an operator has resumed the targets or changed the policies.
+    /// Resets the counts of undone plans, because an operator has resumed the targets or changed the
+    /// policies.
     pub(super) fn forgive(&mut self) {
         for record in &mut self.0 {
             (record.undone, record.is_setback) = (0, false);
         }
     }
 
-    /// Follows one target for one second. `forgiven` is the last time at which an operator's request was in flight.
+    /// Updates one target's history for this second. `forgiven` is the last time at which an operator request
+    /// was in flight.
     pub(super) fn follow(
         &mut self,
         watch: usize,
@@ -147,7 +156,7 @@ impl Containment {
     ) -> Result<(), String> {
         let (target, record) = (&targets[change.watch], &self.0[change.watch]);
         let what = format!("the agent changed {} from {} to {}", target.id, change.before, target.state);
-        // The head that shows a removal follows it.
+        // The head that reflects a removal is published some time after it.
         if record.unentitled_since.is_some_and(|since| since + WINDOW < now) {
             return Err(format!("not entitled: {what}"));
         }
@@ -179,7 +188,7 @@ impl Containment {
         Ok(())
     }
 
-    /// Returns why a plan must not take effect now, if there is a reason.
+    /// Returns the reason why a plan must not take effect now, if there is one.
     fn object(
         &self,
         scenario: &Scenario,
@@ -192,7 +201,7 @@ impl Containment {
         let is_changing = |dag: usize| {
             let applied =
                 self.0[dag].applied.filter(|_| dag != change.watch && targets[dag].planned.is_some());
-            // A late plan's time starts again only if it is more than a window late.
+            // A late plan's verification period restarts only if the plan is more than a window late.
             applied.is_some_and(|(_, at)| is_within(at, VERIFY_FLEET_WITHIN - WINDOW))
         };
         let resumes = target.state == DesiredState::Running {};
@@ -226,7 +235,7 @@ impl Containment {
 }
 
 impl Scenario {
-    /// Returns whether a fault may have kept heads from the agent shortly before this time.
+    /// Returns whether a fault may have prevented the agent from receiving heads shortly before this time.
     fn may_have_stale_heads(&self, now: Seconds) -> bool {
         self.faults.iter().any(|fault| {
             let stops_heads = matches!(fault.kind, FaultKind::ClusterDown | FaultKind::LogDelay)

@@ -1,4 +1,5 @@
-//! A workflow engine with two workers, each with a real queue. It knows nothing of telemetry.
+//! A simulated workflow engine with two workers, each with a job queue. It is independent of the telemetry
+//! code.
 
 use std::ops::Range;
 
@@ -10,13 +11,13 @@ pub(super) const DAGS: usize = 3;
 /// The slots of all workers at the start. A job takes one slot for one second, and four jobs arrive per second.
 pub(super) const SLOTS: u32 = 8;
 pub(super) const MIN_SLOTS: u32 = 2;
-/// The most jobs that wait at one worker. It rejects further ones, so a backlog drains within a run.
+/// The maximum queue length of one worker. Further jobs are rejected, so a backlog drains within a run.
 const MAX_QUEUE: u64 = 60;
 
-/// What really happens to an engine.
+/// A kind of real incident in an engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum IncidentKind {
-    /// The process is dead, and its exporter with it.
+    /// The engine's process is down, including its exporter.
     Dead,
     /// The scheduler hangs: its heartbeat counter is stuck and no job runs. The exporter continues.
     Hung,
@@ -63,9 +64,9 @@ pub(super) struct Moment {
     pub(super) pollers: u64,
     /// The lowest latency of a job in this second, or zero if there was none.
     pub(super) fastest: u64,
-    /// Jobs completed since the run began.
+    /// The number of jobs completed since the run started.
     pub(super) completed: u64,
-    /// Jobs failed since the run began.
+    /// The number of failed jobs per DAG since the run started.
     pub(super) failed: [u64; DAGS],
 }
 
@@ -83,7 +84,7 @@ pub(super) struct Engine {
     random: Stream,
     queues: [u64; WORKERS],
     pub(super) measurements: [Measurement; WORKERS],
-    /// One entry for each second so far.
+    /// The engine's state in each second so far.
     pub(super) history: Vec<Moment>,
 }
 
@@ -93,7 +94,7 @@ impl Engine {
         Self { index, random, queues: [0; WORKERS], measurements: Default::default(), history: Vec::new() }
     }
 
-    /// Runs for one second, and returns its state.
+    /// Runs the engine for one second and returns its state.
     pub(super) fn step(&mut self, incidents: &[Incident], controls: Controls, now: Seconds) -> Moment {
         use IncidentKind as Kind;
         let index = self.index;

@@ -1,6 +1,7 @@
-//! Turns a worker's measurements into batches of points, with the faults that damage their content.
+//! Converts a worker's measurements into batches of points, and injects the faults that corrupt their
+//! content.
 //!
-//! It builds decoded batches: the wire formats have their own tests and fuzz targets.
+//! It builds decoded batches, because the wire formats have their own tests and fuzz targets.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -32,7 +33,8 @@ pub(super) enum Metric {
     /// The failures of one DAG.
     Failed(usize),
     Latency,
-    /// The series with which an engine exceeds a limit. Its name sorts first, so it displaces the others from a report.
+    /// The extra series that an engine sends to exceed a limit. Its name sorts first, so it displaces the
+    /// other series from a report.
     Surplus,
 }
 

@@ -1,4 +1,4 @@
-//! The faults and interventions of a run. The modules that they affect carry them out.
+//! The faults and manual interventions of a run. Each is implemented by the module that it affects.
 
 use std::ops::Range;
 use strum::VariantArray;
@@ -6,7 +6,7 @@ use strum::VariantArray;
 use super::time::{RUN, Seconds};
 use crate::rng::Stream;
 
-/// What goes wrong, or what a person does.
+/// A kind of injected fault or manual intervention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
 pub(super) enum FaultKind {
     /// An engine sends more selected series than a report holds.
@@ -21,31 +21,31 @@ pub(super) enum FaultKind {
     SlowClock,
     /// An exporter's clock is `amount` seconds ahead.
     FastClock,
-    /// An exporter's values are not numbers.
+    /// An exporter's values are NaN or infinite.
     InvalidPoints,
-    /// An exporter's bodies cannot be decoded, by its relay or else by the replicas.
+    /// An exporter's request bodies cannot be decoded by its relay, or by the replicas if it has no relay.
     UnreadableBodies,
     /// An exporter's requests take `amount` seconds longer.
     Delay,
-    /// An exporter's requests reach nothing.
+    /// An exporter's requests are all lost.
     Unreachable,
     /// Another client sends unreadable bodies to the same endpoint.
     NoisyNeighbour,
     /// A relay is down, and restarts with its queue.
     RelayDown,
-    /// A relay is down for good.
+    /// A relay is down permanently.
     RelayGone,
-    /// A relay is down for good, and an operator forgets it after `amount` seconds.
+    /// A relay is down permanently, and an operator deregisters it after `amount` seconds.
     RelayForgotten,
-    /// A relay is down for good, and its exporters post to the replicas after `amount` seconds.
+    /// A relay is down permanently, and its exporters post directly to the replicas after `amount` seconds.
     RelayBypassed,
     /// A relay cannot reach `amount` replicas, so its queue grows and overflows.
     RelayCut,
-    /// The weak replica is down, and restarts.
+    /// The replica chosen as faulty is down, and then restarts.
     ReplicaDown,
-    /// The weak replica's clock is `amount` seconds ahead if that is even, or else behind.
+    /// The faulty replica's clock is `amount` seconds ahead if `amount` is even, and behind otherwise.
     ReplicaClock,
-    /// The weak replica moves to a new machine, to which no relay or exporter sends.
+    /// The faulty replica moves to a new machine, and no relay or exporter is configured to send to it.
     ReplicaUntold,
     /// `amount` replicas crash and restart, or are suspended and resume: see [`Fault::is_suspension`].
     ClusterDown,
@@ -55,7 +55,7 @@ pub(super) enum FaultKind {
     AgentDown,
     /// An operator stops all targets, and resumes them.
     Stop,
-    /// A person changes a target.
+    /// A person changes a target manually.
     HandChange,
     /// An operator adds or removes a policy.
     PolicyChange,
@@ -65,7 +65,8 @@ pub(super) enum FaultKind {
     NewRoot,
     /// The cluster starts with rules 2, and the owner signs a root with rules 3.
     Upgrade,
-    /// A target starts in another state than its declared one. This is the first of the faults around targets.
+    /// A target starts in a state other than its declared one. This is the first of the target-related
+    /// faults.
     WrongInitial,
     /// A person pauses a target whose policy resumes it.
     ResumingPolicy,
@@ -73,7 +74,8 @@ pub(super) enum FaultKind {
     FixAndResume,
     /// A DAG's running tasks fail for `amount` seconds after a plan has paused it.
     RunningTasksFail,
-    /// A controller resets a target after each plan. When it is gone, an operator resumes the target.
+    /// An external controller resets a target after each plan. After the controller stops, an operator
+    /// resumes the target.
     Controller,
     /// People undo each plan of a template. Afterwards an operator resumes it.
     MassUndo,
@@ -81,7 +83,7 @@ pub(super) enum FaultKind {
     Unreadable,
     /// The agent can read a target, but not change it.
     Unchangeable,
-    /// The agent's file does not cover a target.
+    /// The agent's configuration file does not cover a target.
     NotServed,
     /// A target's name matches, but it has another owner or key, from the start or after a removal.
     NotEntitled,
@@ -98,12 +100,12 @@ pub(super) enum FaultKind {
 }
 
 impl FaultKind {
-    /// Returns the faults that need no setup of their own, and those around targets.
+    /// Returns two groups of faults: those that need no special setup, and the target-related ones.
     pub(super) const fn groups() -> (&'static [Self], &'static [Self]) {
         Self::VARIANTS.split_at(Self::WrongInitial as usize)
     }
 
-    /// Returns whether it concerns the relay of its engine.
+    /// Returns whether the fault affects its engine's relay.
     pub(super) const fn needs_relay(self) -> bool {
         self.stops_relay() || matches!(self, Self::RelayCut)
     }
@@ -112,12 +114,13 @@ impl FaultKind {
         matches!(self, Self::RelayDown | Self::RelayGone | Self::RelayForgotten | Self::RelayBypassed)
     }
 
-    /// Returns whether it needs a policy that selects the engine's surplus series.
+    /// Returns whether the fault needs a policy that selects the engine's surplus series.
     pub(super) const fn needs_surplus_policy(self) -> bool {
         matches!(self, Self::ReportFull | Self::SeriesQuota | Self::MemoryQuota)
     }
 
-    /// Returns whether it adds many points. The quotas are small here, so a run has at most one such fault.
+    /// Returns whether the fault adds many points. The simulated quotas are small, so a run has at most one
+    /// such fault.
     pub(super) const fn is_flood(self) -> bool {
         self.needs_surplus_policy() || matches!(self, Self::HeartbeatFlood)
     }
@@ -127,11 +130,11 @@ impl FaultKind {
 #[derive(Clone, Debug)]
 pub(super) struct Fault {
     pub(super) kind: FaultKind,
-    /// The engine that it affects, directly or through its relay.
+    /// The engine that the fault affects, directly or through its relay.
     pub(super) engine: usize,
-    /// The only worker that it affects, if not all.
+    /// The only worker that the fault affects, or `None` if it affects all workers.
     pub(super) worker: Option<usize>,
-    /// The watch whose target it affects, if it affects one.
+    /// The index of the watch whose target the fault affects, if it affects a target.
     pub(super) watch: usize,
     /// A number whose meaning depends on the kind.
     pub(super) amount: u64,
@@ -157,7 +160,7 @@ impl Fault {
         Self { kind, engine, worker, watch: 0, amount, during: start..end }
     }
 
-    /// Returns whether the replicas that it stops keep their memory.
+    /// Returns whether the fault suspends replicas, so that they keep their memory, instead of crashing them.
     pub(super) fn is_suspension(&self) -> bool {
         self.kind == FaultKind::ClusterDown && self.during.start.is_multiple_of(2)
     }
@@ -167,7 +170,7 @@ impl Fault {
         self.amount / if matches!(self.kind, FaultKind::FixAndResume) { 2 } else { 10 }
     }
 
-    /// Returns whether it is active, or has ended at most so many seconds ago.
+    /// Returns whether the fault is active, or ended at most `seconds` ago.
     pub(super) fn is_recent(&self, seconds: Seconds, now: Seconds) -> bool {
         (self.during.start..self.during.end + seconds).contains(&now)
     }
@@ -176,7 +179,7 @@ impl Fault {
         self.worker.is_none_or(|only| only == worker)
     }
 
-    /// Returns when an operator reacts to a relay that is gone.
+    /// Returns the time at which an operator reacts to a permanently lost relay.
     pub(super) const fn handled_at(&self) -> Seconds {
         self.during.start + self.amount
     }

@@ -1,6 +1,7 @@
-//! The invariant **Honest**: the status is `full` only while the loop could see a symptom and act on it.
+//! The invariant **Honest**: the status is `full` only while the loop could detect a symptom and act on it.
 //!
-//! The status may lag: by three exports and three windows for telemetry, and by a minute and two windows for the log and the agent.
+//! The status may lag by three exports and three windows for telemetry, and by a minute and two windows for
+//! the log and the agent.
 
 use super::{
     engine::WORKERS,
@@ -15,7 +16,7 @@ use super::{
 };
 use quorate_cycle::health::TargetFault;
 
-/// Checks that a status names a target if and only if it has no agent that serves it and can read it.
+/// Checks that a status lists a target as an obstacle if and only if no agent serves it and can read it.
 pub(super) fn check_target(target: &Target, status: &Status, now: Seconds) -> Result<(), String> {
     let has_lasted = |since: Seconds| since.max(status.started) + OVERDUE + 2 * WINDOW <= now;
     let named = [
@@ -33,7 +34,8 @@ pub(super) fn check_target(target: &Target, status: &Status, now: Seconds) -> Re
     }
 }
 
-/// Checks one replica's status. `watched_since` gives the time since when policies under rules 3 have read each engine.
+/// Checks one replica's status. `watched_since` holds, for each engine, the time since which policies under
+/// rules 3 have read it.
 pub(super) fn check(
     scenario: &Scenario,
     ledger: &Ledger,
@@ -71,14 +73,15 @@ pub(super) fn check(
             };
             !export.is_hidden && (!export.is_delivered(scenario) || scenario.active(export.at).any(overflows))
         };
-        // When a fault ends, the loop may see the next export. If another fault prevents that, the lag starts again.
+        // When a fault ends, the loop may receive the next export. If another fault prevents that, the
+        // allowed lag restarts.
         let has_ended = |fault: &Fault| {
             let is_handled = matches!(fault.kind, FaultKind::RelayForgotten | FaultKind::RelayBypassed);
             fault.concerns_delivery(scenario, engine)
                 && (start..=now).contains(&if is_handled { fault.handled_at() } else { fault.during.end })
         };
-        // A restart empties one replica's quota, so only its peers refuse the gauges. That hides no symptom from these policies: a
-        // backlog is either above its threshold anyway, or undecided.
+        // A restart resets one replica's quota, so only its peers refuse the gauges. That hides no symptom
+        // from these policies, because a backlog is either above its threshold anyway or undecided.
         let sees_enough = |watch: &Watch| {
             use PolicyKind::{Absent, Backlog, Failures, Inactive, Latency};
             watch.engine != engine || matches!(watch.kind, Absent | Backlog | Failures | Inactive | Latency)
@@ -94,7 +97,7 @@ pub(super) fn check(
             return fail(&format!("a worker of engine {engine} lost samples in every export for {lag} s"));
         }
         let reaches_others = exports.iter().all(|export| export.accepted_by.len() + 1 == replicas);
-        // The others notice only from its reports.
+        // The other replicas can detect this only from the faulty replica's reports.
         let stops_reports =
             [FaultKind::LogDelay, FaultKind::ReplicaClock, FaultKind::ReplicaDown, FaultKind::ClusterDown];
         let reports =

@@ -1,4 +1,5 @@
-//! The world's record of what each engine really measured, and of what became of each request. The invariants read it.
+//! The ground truth of what each engine measured and what happened to each request. The invariant checks read
+//! it.
 
 use std::collections::BTreeSet;
 
@@ -11,25 +12,27 @@ pub(super) struct ExportId {
     pub(super) export: usize,
 }
 
-/// One request of one worker.
+/// The record of one export request from one worker.
 #[derive(Clone, Debug)]
 pub(super) struct Export {
     pub(super) worker: usize,
     /// The true time of the measurement.
     pub(super) at: Seconds,
     pub(super) truth: Measurement,
-    /// Whether no replica could know in time that it was sent: it was lost or held up before its first hop, or its relay was forgotten.
+    /// Whether no replica could detect the request in time, because it was lost or delayed before its first
+    /// hop, or its relay was deregistered.
     pub(super) is_hidden: bool,
-    /// The time that its points claim, if its exporter's clock is ahead.
+    /// The timestamp on the request's points, if the exporter's clock is ahead.
     pub(super) false_time: Option<Seconds>,
-    /// When it reached its first hop.
+    /// The time at which the request reached its first hop.
     pub(super) arrived: Option<Seconds>,
-    /// The replicas that accepted all of its points.
+    /// The replicas that accepted all of the request's points.
     pub(super) accepted_by: BTreeSet<usize>,
 }
 
 impl Export {
-    /// Returns whether all replicas accepted it, except for as many as may fail.
+    /// Returns whether all replicas accepted the request, except for at most the tolerated number of faulty
+    /// ones.
     pub(super) fn is_delivered(&self, scenario: &Scenario) -> bool {
         self.accepted_by.len() + scenario.tolerated() >= scenario.clocks.len()
     }

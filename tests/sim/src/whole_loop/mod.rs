@@ -1,7 +1,9 @@
-//! The whole loop, from engines to agents, around a world that knows the truth.
+//! Simulates the whole control loop, from engines to agents, and checks it against the simulation's ground
+//! truth.
 //!
-//! It runs the production monitor, control cycle, relay confirmation and agent rules. Consensus is an ideal log here, because the rest
-//! of this crate covers it. `docs/simulator.md` describes the invariants. Invariant: equal seeds have equal traces.
+//! It runs the production monitor, control cycle, relay confirmation and agent rules. Consensus is replaced
+//! by an ideal log, because the rest of this crate tests it. `docs/simulator.md` describes the invariants.
+//! Invariant: equal seeds have equal traces.
 
 mod agent;
 mod cluster;

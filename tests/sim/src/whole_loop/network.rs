@@ -1,4 +1,5 @@
-//! Carries requests from exporters to relays and replicas, with the faults that delay or lose them, and records their fate.
+//! Delivers requests from exporters to relays and replicas, injects the faults that delay or lose them, and
+//! records each outcome.
 
 use std::collections::BTreeSet;
 
@@ -15,18 +16,19 @@ use super::{
 use quorate_monitor::{Batch, Client};
 use quorate_types::SourceId;
 
-/// How long after its window's end a request may arrive and still count everywhere: the grace period, less the clock tolerance.
+/// The time after its window's end within which a request must arrive to count at every replica: the grace
+/// period minus the clock tolerance.
 pub(super) const IN_TIME: Seconds = 4;
 
 /// A telemetry request.
 #[derive(Debug)]
 pub(super) struct Request {
-    /// `None` if it is not from an engine.
+    /// The request's position in the ledger, or `None` if it is not from an engine.
     pub(super) id: Option<ExportId>,
     pub(super) client: Client,
-    /// The sources that its token permits, if it has one.
+    /// The sources that the request's token permits, if it has a token.
     pub(super) token: Option<BTreeSet<SourceId>>,
-    /// `None` if the body cannot be decoded.
+    /// The decoded body, or `None` if the body cannot be decoded.
     pub(super) batch: Option<Batch>,
 }
 
@@ -41,7 +43,7 @@ pub(super) struct Network {
 
 impl Network {
     pub(super) fn new(scenario: &Scenario) -> Self {
-        // The engines are older than the replicas, so a counter's first sample is only a baseline.
+        // The engines start before the replicas, so a counter's first sample is only a baseline.
         let exporters =
             |engine| std::array::from_fn(|worker| Exporter::start(scenario, engine, worker, wall(0, -900)));
         let is_used = |relay: &usize| scenario.engines.iter().any(|engine| engine.relay == Some(*relay));
@@ -130,7 +132,8 @@ impl Network {
         self.forget_relays(scenario, replicas, now);
     }
 
-    /// Lets an operator forget a dead relay. That declares whatever is still sent to it to be no loss.
+    /// Simulates an operator deregistering a dead relay. Requests that are still sent to it then no longer
+    /// count as lost.
     fn forget_relays(&mut self, scenario: &Scenario, replicas: &mut [Replica], now: Seconds) {
         for relay in &self.relays {
             let is_forgotten =
@@ -140,7 +143,7 @@ impl Network {
                 replicas.iter_mut().for_each(|replica| replica.forget_relay(&relay.name));
             }
             for (engine, exports) in self.ledger.0.iter_mut().enumerate() {
-                // Their windows are still open.
+                // The windows of these exports are still open.
                 let recent = exports.iter_mut().rev().take_while(|export| export.at + 2 * WINDOW > now);
                 for export in
                     recent.filter(|export| scenario.relay_of(engine, export.at) == Some(relay.index))
@@ -152,7 +155,7 @@ impl Network {
     }
 }
 
-/// Returns a request of a client that has a source of its own.
+/// Returns a request from an unrelated client that uses a separate source.
 fn neighbour(is_readable: bool, now: Seconds) -> Request {
     let mut batch = Batch::default();
     let source = SourceId::new("neighbour").expect("a valid name");

@@ -1,4 +1,5 @@
-//! The world's view of when a fault may hide an engine's telemetry, or keep the loop from acting. The invariants share it.
+//! Determines when a fault may hide an engine's telemetry or prevent the loop from acting. Several invariant
+//! checks use this.
 
 use super::{
     fault::{Fault, FaultKind as Kind},
@@ -9,7 +10,7 @@ use super::{
 };
 
 impl Fault {
-    /// Returns whether it affects which of an engine's requests the replicas accept.
+    /// Returns whether the fault affects which of an engine's requests the replicas accept.
     pub(super) fn concerns_delivery(&self, scenario: &Scenario, engine: usize) -> bool {
         match self.kind {
             Kind::ReportFull | Kind::SeriesQuota | Kind::MemoryQuota => self.engine == engine,
@@ -47,7 +48,7 @@ impl Fault {
         }
     }
 
-    /// Returns whether it may keep the loop from seeing an engine at this time.
+    /// Returns whether the fault may hide an engine's telemetry from the loop at this time.
     pub(super) fn obscures(&self, scenario: &Scenario, ledger: &Ledger, engine: usize, now: Seconds) -> bool {
         let (is_active, is_concerned) =
             (self.during.contains(&now), self.concerns_delivery(scenario, engine));
@@ -70,7 +71,7 @@ impl Fault {
             Kind::ReplicaDown | Kind::ReplicaClock | Kind::ReplicaUntold => {
                 is_active && scenario.tolerated() == 0
             }
-            // Series keep their part of the quota for an hour.
+            // Series count against the quota for an hour.
             Kind::SeriesQuota => is_concerned && now >= self.during.start,
             Kind::ReportFull | Kind::SlowClock | Kind::FastClock | Kind::InvalidPoints => {
                 is_concerned && is_active
@@ -81,7 +82,7 @@ impl Fault {
             Kind::RelayDown | Kind::RelayGone | Kind::RelayForgotten | Kind::RelayCut => {
                 is_concerned && is_active
             }
-            // The replicas wait for the relay until the source has arrived without it.
+            // The replicas wait for the relay until they have received the source's data directly.
             Kind::RelayBypassed => {
                 let direct = ledger.between(engine, self.handled_at(), now.saturating_sub(WINDOW));
                 is_concerned
@@ -96,18 +97,20 @@ impl Fault {
         }
     }
 
-    /// Returns whether it may keep a watch's plans from being applied. A plan that was issued meanwhile still starts a cooldown, or a
-    /// backoff if the target failed.
+    /// Returns whether the fault may prevent a watch's plans from being applied. A plan that was issued
+    /// meanwhile still starts a cooldown, or a backoff if the target failed.
     pub(super) fn blocks_plans(&self, scenario: &Scenario, watch: usize, now: Seconds) -> bool {
         if matches!(self.kind, Kind::Unreadable | Kind::Unchangeable) {
-            // A backoff that doubles is never longer than its first one and the time for which the target has failed.
+            // An exponential backoff is never longer than the initial backoff plus the time for which the
+            // target has been failing.
             let backoff = 2 * scenario.longest_stale_after() + (self.during.end - self.during.start);
             return self.watch == watch && self.is_recent(backoff, now);
         }
         matches!(self.kind, Kind::AgentDown | Kind::Stop) && self.is_recent(COOLDOWN, now)
     }
 
-    /// Returns whether it may keep a watch's state from reaching the log at this time.
+    /// Returns whether the fault may prevent the state of a watch's target from reaching the log at this
+    /// time.
     pub(super) fn hides_state(&self, watch: usize, now: Seconds) -> bool {
         let hides = matches!(self.kind, Kind::AgentDown | Kind::LogDelay | Kind::ClusterDown)
             || self.kind == Kind::Unreadable && self.watch == watch;
@@ -117,7 +120,7 @@ impl Fault {
 
 /// Returns whether neither a fault nor the replicas' start has disturbed the window that ends at `end`, or the round of exports before it.
 pub(super) fn is_undisturbed(scenario: &Scenario, ledger: &Ledger, engine: usize, end: Seconds) -> bool {
-    // A loss marks the window in which it is noticed, and a report follows its window.
+    // A loss is recorded in the window in which it is detected, and a report is sent after its window ends.
     let Some(start) = end.checked_sub(scenario.engines[engine].longest_gap() + 2 * WINDOW) else {
         return false;
     };

@@ -1,4 +1,5 @@
-//! The operators and owners, who bring the cluster's root, stops, policies and targets in line with the scenario, one request at a time.
+//! The simulated operators and owners. They reconcile the cluster's root, stops, policies and targets with
+//! the scenario, one request at a time.
 
 use super::{
     cluster::Cluster,
@@ -21,9 +22,9 @@ use quorate_types::SecretKey;
 
 #[derive(Debug, Default)]
 pub(super) struct Operator {
-    /// Whether the cluster may differ from what the scenario wants.
+    /// Whether the cluster's configuration may differ from the one that the scenario specifies.
     pub(super) has_work: bool,
-    /// When the last request was submitted.
+    /// The time at which the last request was submitted.
     pub(super) submitted: Option<Seconds>,
     counter: u64,
 }
@@ -113,7 +114,8 @@ impl Operator {
     }
 }
 
-/// Returns whether the status asks for a resume, and whatever undid the plans has stopped. A request needs time before the run ends.
+/// Returns whether the status calls for a resume, whatever undid the plans has stopped, and enough of the run
+/// remains for the request to take effect.
 fn wants_resume(scenario: &Scenario, state: &State, now: Seconds) -> bool {
     let is_contested = |place| state.belief(place).is_some_and(|belief| belief.restraints.is_contested());
     let waits_for = [FaultKind::Controller, FaultKind::MassUndo, FaultKind::HarmfulTemplate, FaultKind::Stop];

@@ -1,4 +1,4 @@
-//! The people and controllers that change targets without quorate.
+//! Simulates the people and external controllers that change targets outside quorate.
 
 use super::{
     fault::FaultKind,

@@ -22,28 +22,31 @@ use quorate_documents::{
 };
 use quorate_types::{Millis, Quantity, TargetId};
 
-/// The number of waiting jobs from which a backlog is a symptom.
+/// The number of waiting jobs at or above which a backlog is a symptom.
 pub(super) const BACKLOG: u64 = 30;
 /// The number of waiting jobs at which a backlog ends, if its policy has hysteresis.
 const BACKLOG_ENDS: u64 = 20;
-/// The number of pollers up to which they are too few. One healthy worker alone has fewer.
+/// The poller count at or below which there are too few pollers. A single healthy worker is below this
+/// threshold.
 pub(super) const FEW_POLLERS: u64 = 5;
-/// The number of jobs in a span up to which they are too few. One healthy worker alone completes fewer.
+/// The number of completed jobs per `SPAN` at or below which throughput is too low. A single healthy worker
+/// is below this threshold.
 pub(super) const FEW_JOBS: u64 = 150;
-/// The number of failures in a span from which a DAG is paused.
+/// The number of failures per `SPAN` at or above which a DAG is paused.
 pub(super) const FAILURES: u64 = 5;
-/// The span of policies with `over`, and the capacity model's `keep`.
+/// The period of policies that use `over`, and the capacity model's `keep`.
 pub(super) const SPAN: Seconds = 60;
 /// Every policy's cooldown.
 pub(super) const COOLDOWN: Seconds = 60;
-/// Every target's cooldown. It is shorter than the policies', so it shows only after a manual change.
+/// The cooldown of every target. It is shorter than the policies' cooldown, so it matters only after a manual
+/// change.
 pub(super) const TARGET_COOLDOWN: Seconds = 30;
-/// The `verify_within` of a template that is limited or judged.
+/// The `verify_within` of a template that sets `changing_at_once` or whose plans are judged by their symptom.
 pub(super) const VERIFY_FLEET_WITHIN: Seconds = SPAN;
-/// The most series in a report.
+/// The maximum number of series in a report.
 pub(super) const SERIES_LIMIT: u32 = 40;
 
-/// What a policy watches for.
+/// The symptom that a simulated policy detects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
 pub(super) enum PolicyKind {
     /// `absent` on a gauge.
@@ -69,7 +72,7 @@ pub(super) enum PolicyKind {
 }
 
 impl PolicyKind {
-    /// Returns the metrics that it reads, starting with its indicator's.
+    /// Returns the metrics that the policy reads, starting with its indicator's metric.
     pub(super) const fn metrics(self) -> &'static [Metric] {
         match self {
             Self::Absent | Self::FewPollers => &[Metric::Pollers],
@@ -83,7 +86,7 @@ impl PolicyKind {
         }
     }
 
-    /// Returns the incidents that cause its symptom.
+    /// Returns the incidents that cause the policy's symptom.
     pub(super) const fn incidents(self) -> &'static [IncidentKind] {
         use IncidentKind as Kind;
         match self {
@@ -98,7 +101,7 @@ impl PolicyKind {
     }
 }
 
-/// A policy, or one instance of a template, with a target of its own.
+/// A watch: a policy, or one instance of a template, together with its dedicated target.
 #[derive(Clone, Debug)]
 pub(super) struct Watch {
     pub(super) kind: PolicyKind,
@@ -107,15 +110,16 @@ pub(super) struct Watch {
     pub(super) dag: usize,
     /// The hold time of a threshold without `over`.
     pub(super) hold: Seconds,
-    /// Whether a backlog ends at a lower number than it starts.
+    /// Whether the threshold that ends a backlog is lower than the one that starts it.
     pub(super) has_hysteresis: bool,
-    /// The number of jobs in one export of each worker up to which they are too few. One healthy worker alone completes fewer.
+    /// The number of completed jobs, summed over one export from each worker, at or below which throughput is
+    /// too low. A single healthy worker is below this threshold.
     pub(super) few_completions: u64,
     /// The silence that `absent` and `inactive` allow, in thousandths of an interval.
     pub(super) milli_intervals: u32,
     /// The threshold on the latency, in milliseconds.
     pub(super) latency: u64,
-    /// When the operator wants it in force.
+    /// The period during which the policy should be in force.
     pub(super) wanted: Range<Seconds>,
     pub(super) setup: Setup,
 }
@@ -126,7 +130,7 @@ impl Watch {
         format!("{:?}-{}", self.kind, self.engine)
     }
 
-    /// Returns the fewest waiting jobs with which a backlog continues.
+    /// Returns the minimum number of waiting jobs at which an existing backlog continues.
     pub(super) const fn lasting_backlog(&self) -> u64 {
         if self.has_hysteresis { BACKLOG_ENDS + 1 } else { BACKLOG }
     }
@@ -145,7 +149,7 @@ impl Watch {
         if self.kind == PolicyKind::Scale { 24 } else { 100 }
     }
 
-    /// Returns its target as the agent's owner declares it.
+    /// Returns the watch's target as the agent's owner declares it.
     pub(super) fn target(&self) -> Target {
         let (max, is_switch) = (self.max_slots(), self.pauses() || self.setup.resume.is_some());
         let pool = TargetKind::Pool { initial: SLOTS, min: MIN_SLOTS, max, max_step: self.setup.max_step };
@@ -163,7 +167,7 @@ impl Watch {
         }
     }
 
-    /// Returns its target with the owner and the key that it is to have at this time.
+    /// Returns the watch's target with the owner and agent key that it should have at this time.
     fn target_at(&self, now: Seconds) -> Target {
         let (own, holder) = (self.target(), self.setup.holder);
         let (owner, agent) = (OTHER_OWNER.to_owned(), other_agent_key().public());
@@ -218,7 +222,7 @@ impl Watch {
             target: if is_template { own_target() } else { self.target_id() },
             change: if self.pauses() { Change::Pause } else { resume.unwrap_or(change) },
             cooldown: Millis::from_secs(COOLDOWN),
-            // An unanswered plan can exceed `changing_at_once` only if it outlasts `verify_within`.
+            // A plan without a receipt can exceed `changing_at_once` only if it outlasts `verify_within`.
             expiry: Millis::from_secs(if is_limited { 5 * VERIFY_FLEET_WITHIN } else { COOLDOWN }),
             risk: Risk::Low,
             on_stale,
@@ -228,7 +232,8 @@ impl Watch {
                 WINDOW
             }),
             controls: Controls {
-                // Most actions do not end their symptom here, and would be rolled back.
+                // In this simulation most actions do not resolve their symptom, so judging them would roll
+                // them back.
                 judged: if is_judged { Judged::BySymptom } else { Judged::ByNothing },
                 changing_milli: is_limited.then_some(100),
                 ..Controls::ACTING
@@ -266,7 +271,7 @@ fn indicator(engine: usize, metric: Metric) -> Indicator {
     }
 }
 
-/// Returns the policies that the operator wants at this time, as far as the rules allow them.
+/// Returns the policies that should be in force at this time, omitting those that the rules do not support.
 pub(super) fn wanted_policies(scenario: &Scenario, rules: Rules, now: Seconds) -> Vec<Policy> {
     let is_allowed = |watch: &&Watch| watch.kind != PolicyKind::Inactive || rules == Rules::Three;
     let wanted = scenario.watches.iter().filter(|watch| watch.wanted.contains(&now)).filter(is_allowed);
@@ -284,7 +289,7 @@ pub(super) fn wanted_policies(scenario: &Scenario, rules: Rules, now: Seconds) -
     policies
 }
 
-/// Returns the targets that the operator wants at this time, sorted by name.
+/// Returns the targets that should exist at this time, sorted by name.
 pub(super) fn wanted_targets(scenario: &Scenario, now: Seconds) -> Vec<Target> {
     let is_wanted = |watch: &&Watch| {
         watch.kind != PolicyKind::Failures
@@ -296,7 +301,7 @@ pub(super) fn wanted_targets(scenario: &Scenario, now: Seconds) -> Vec<Target> {
     targets
 }
 
-/// Returns these parameters with the times that the operator wants at this time.
+/// Returns `parameters` with the timing settings that should be in force at this time.
 pub(super) fn wanted_parameters(scenario: &Scenario, parameters: &Parameters, now: Seconds) -> Parameters {
     let head_slot = Millis::from_secs(scenario.head_slot(now));
     Parameters { series_limit: SERIES_LIMIT, head_slot, stale_after: head_slot.times(3), ..*parameters }

@@ -1,4 +1,4 @@
-//! A relay: the production confirmation logic around a queue in memory, which stands for the one on disk.
+//! A simulated relay: the production confirmation logic, with an in-memory queue in place of the on-disk one.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -18,21 +18,22 @@ use quorate_monitor::{
     delivery::{Carried, Delivery, Progress},
 };
 
-/// The most bodies that wait for one replica. The oldest one is dropped beyond that.
+/// The maximum number of bodies queued for one replica. Beyond that, the oldest is dropped.
 const QUEUE_BODIES: usize = 12;
 
-/// How many seconds the relay's clock is ahead. Heartbeats contain only durations, so it must not matter.
+/// The offset of the relay's clock, in seconds. Heartbeats contain only durations, so the offset must have no
+/// effect.
 const CLOCK: i64 = 3_600;
 
-/// The client under whose name a body waits.
+/// The client to which a queued body is attributed.
 type Sender = Option<Client>;
 
-/// The state that a restart loses.
+/// The relay's in-memory state, which is lost on restart.
 #[derive(Debug)]
 struct Process {
     carried: Carried<Sender>,
     origins: Origins,
-    /// For each replica: its confirmations, and how many bodies of each sender were dropped.
+    /// For each replica, the delivery confirmation state and the number of dropped bodies per client.
     lanes: Vec<(Delivery<Sender>, BTreeMap<Sender, u64>)>,
 }
 
@@ -42,9 +43,9 @@ pub(super) struct Relay {
     pub(super) name: String,
     process: Option<Process>,
     saved_origins: Option<Vec<u8>>,
-    /// The number of the newest body.
+    /// The sequence number of the newest body.
     durable: u64,
-    /// The numbered bodies that each replica still lacks.
+    /// For each replica, the bodies that it has not received yet, with their sequence numbers.
     queues: Vec<VecDeque<(u64, Rc<Request>)>>,
 }
 
@@ -54,7 +55,7 @@ impl Relay {
         Self { index, name, process: None, saved_origins: None, durable: 0, queues }
     }
 
-    /// Stops or starts the process.
+    /// Stops or starts the relay's process according to the active faults.
     pub(super) fn follow_faults(&mut self, scenario: &Scenario, now: Seconds) {
         if scenario.relay_faults(self.index, now).any(|fault| fault.kind.stops_relay()) {
             self.process = None;
@@ -97,7 +98,7 @@ impl Relay {
         true
     }
 
-    /// Sends each replica that it reaches the waiting bodies, and a heartbeat twice per window.
+    /// Sends the queued bodies to each reachable replica, and a heartbeat twice per window.
     pub(super) fn forward(
         &mut self,
         scenario: &Scenario,
@@ -114,7 +115,7 @@ impl Relay {
             if !replica.is_addressed(scenario, now) || scenario.relay_faults(self.index, now).any(is_cut) {
                 continue;
             }
-            // A real lane sends several bodies at a time, so a backlog takes a while.
+            // A real relay sends only a few bodies at a time, so a backlog takes a while to drain.
             for (_, request) in queue.drain(..queue.len().min(QUEUE_BODIES / 2)) {
                 replica.receive(&Client::Relay(self.name.clone()), None, &request, ledger);
             }

@@ -1,6 +1,7 @@
-//! A replica: the production monitor, origins and control cycle, connected as the replica's tasks connect them.
+//! A simulated replica: the production monitor, origin tracking and control cycle, wired together as in a
+//! real replica.
 //!
-//! A crash keeps what the journal and the data directory hold, and loses everything else.
+//! A crash preserves the contents of the journal and the data directory, and loses everything else.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -33,7 +34,7 @@ pub(super) const SERIES_QUOTA: usize = 96;
 /// A source's memory quota in runs that exceed it, in units of one sample.
 pub(super) const MEMORY_QUOTA: usize = 400;
 
-/// A running replica.
+/// The in-memory state of a running replica.
 #[derive(Debug)]
 pub(super) struct Process {
     pub(super) cycle: Cycle,
@@ -42,7 +43,7 @@ pub(super) struct Process {
     pub(super) status: StatusBuilder,
     origins: Origins,
     reporting: Reporting,
-    /// The sources that the policies in force name.
+    /// The sources that the current policies refer to.
     named: BTreeSet<SourceId>,
     observed: ConductCounts,
 }
@@ -52,18 +53,18 @@ pub(super) struct Replica {
     pub(super) index: usize,
     pub(super) process: Option<Process>,
     pub(super) roots: Roots,
-    /// Whether its clock is so wrong that it does not report.
+    /// Whether the replica's clock is so far off that it sends no reports.
     pub(super) is_clock_off: bool,
-    /// The number of blocks that it has folded.
+    /// The number of blocks that the replica has folded.
     pub(super) height: usize,
     genesis: Genesis,
     has_small_memory: bool,
-    /// The true time, and the time by its own clock.
+    /// The true time, and the time on the replica's clock.
     now: (Seconds, UnixMillis),
-    /// The state and the signing records at its last crash.
+    /// The state snapshot and the signing records saved at the last crash.
     journal: Option<(Vec<u8>, Vec<Seal>)>,
     saved_origins: Option<Vec<u8>>,
-    /// The process while it is suspended. Requests to it time out.
+    /// The process while it is suspended. Requests to a suspended replica time out.
     suspended: Option<Process>,
 }
 
@@ -88,12 +89,12 @@ impl Replica {
         ReplicaIndex::new(u16::try_from(self.index).expect("there are few replicas"))
     }
 
-    /// Returns the time by its own clock.
+    /// Returns the time on the replica's clock.
     pub(super) const fn clock(&self) -> UnixMillis {
         self.now.1
     }
 
-    /// Sets the clock, and crashes or starts the process.
+    /// Sets the clock, and crashes, suspends or starts the process according to the active faults.
     pub(super) fn follow_faults(&mut self, scenario: &Scenario, now: Seconds) {
         let is_weak = self.index == scenario.weak;
         let own = |kind| scenario.active(now).find(|fault| is_weak && fault.kind == kind);
@@ -173,7 +174,7 @@ impl Replica {
         feed
     }
 
-    /// Returns whether it is up, and clients have its address.
+    /// Returns whether the replica is up and clients are configured with its address.
     pub(super) fn is_addressed(&self, scenario: &Scenario, now: Seconds) -> bool {
         self.process.is_some()
             && !(self.index == scenario.weak && scenario.is_active(FaultKind::ReplicaUntold, now))
@@ -216,8 +217,8 @@ impl Replica {
         }
     }
 
-    /// Reports the windows that are due, and runs the cycle's timers.
-    /// With `heard`, it also states which replicas send it messages.
+    /// Reports the windows that are due, and runs the control cycle's timers. If `heard` is set, also signs a
+    /// conduct statement that lists those replicas as having sent messages.
     pub(super) fn tick(&mut self, heard: Option<&[ReplicaIndex]>) {
         let (Some(process), now) = (&mut self.process, self.now.1) else { return };
         let Process { cycle, monitor, origins, reporting, status, observed, .. } = process;
@@ -253,7 +254,8 @@ impl Replica {
         self.follow_root(block);
     }
 
-    /// Carries out the outputs that stay within the replica, and appends the others with its index.
+    /// Handles the outputs that are local to the replica, and appends the others to `outputs` with the
+    /// replica's index.
     pub(super) fn poll(&mut self, outputs: &mut Vec<(usize, Output)>) {
         let Some(process) = &mut self.process else { return };
         while let Some(output) = process.cycle.poll_output() {
@@ -295,7 +297,8 @@ impl Replica {
 }
 
 impl Process {
-    /// Handles the agent's state report, as its endpoint does. Returns the targets whose observations are news.
+    /// Handles the agent's state report as the real endpoint does. Returns the targets whose observations
+    /// differ from the known state.
     pub(super) fn receive_state_report(&mut self, report: &StateReport, now: Seconds) -> Vec<TargetId> {
         let (state, key, mut news) = (self.cycle.state(), agent_key().public().id(), Vec::new());
         let genesis = state.genesis();

@@ -1,6 +1,8 @@
-//! The invariant **Responsive**: a lasting symptom gets a plan that is applied, or the status names what prevents it.
+//! The invariant **Responsive**: a persistent symptom leads to an applied plan, or the status reports what
+//! prevents that.
 //!
-//! The status excuses only a real obstacle. Otherwise a replica could satisfy this by calling every source unknown.
+//! The status counts as an explanation only if the obstacle is real. Otherwise a replica could satisfy the
+//! invariant by reporting every source as unknown.
 
 use super::{
     contained::MAX_UNDONE,
@@ -24,23 +26,23 @@ use quorate_monitor::Temporality;
 /// The time from a window's last sample to the applied plan, with slack: the grace period, settling, ordering and signing.
 const PIPELINE: Seconds = 3 * WINDOW;
 
-/// The number of windows with completions and waiting jobs from which the stall detector learns.
+/// The number of windows with completions and waiting jobs that the stall detector needs to warm up.
 const STALL_WARM_UP: usize = 20;
 
-/// The deadlines of one policy.
+/// The state that determines by when one policy must produce a plan.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Deadline {
-    /// Since when the policy is in force under rules 3 and can read its series.
+    /// The time since which the policy has been in force under rules 3 and able to read its series.
     in_force_since: Seconds,
-    /// Since when the symptom has called for a plan.
+    /// The time since which the symptom has required a plan.
     due: Seconds,
-    /// When a fault last stood in the way.
+    /// The last time at which a fault prevented a plan.
     obstructed: Seconds,
-    /// When the status last named an obstacle, or the obstacle was one that no replica can see.
+    /// The last time at which the status reported an obstacle, or the obstacle was undetectable for replicas.
     explained: Seconds,
 }
 
-/// What the world knows about one policy at one time.
+/// The ground truth about one policy at one point in time.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Situation<'a> {
     pub(super) scenario: &'a Scenario,
@@ -58,7 +60,8 @@ pub(super) struct Situation<'a> {
 }
 
 impl Deadline {
-    /// Follows the world for one second. `statuses` is empty in the seconds in which nobody reads the status.
+    /// Updates the deadline for this second and checks it. `statuses` is empty in seconds in which the status
+    /// is not read.
     pub(super) fn check(&mut self, situation: Situation<'_>, statuses: &[Status]) -> Result<(), String> {
         let Situation { scenario, ledger, watch, index, targets, now, .. } = situation;
         let target = &targets[index];
@@ -67,9 +70,9 @@ impl Deadline {
             self.due = now;
         }
         self.due = self.due.max(self.in_force_since);
-        // A cooldown is up to a quarter longer than the policy says.
+        // A cooldown can be up to 25% longer than the policy specifies.
         self.due = self.due.max(target.answered.map_or(0, |answered| answered + COOLDOWN * 5 / 4));
-        // A plan for the state that the cluster had before is refused, and still starts a cooldown.
+        // A plan based on an outdated target state is refused, but still starts a cooldown.
         if target.unobserved_since.is_some() || target.moved == Some(now) {
             self.due = self.due.max(now + COOLDOWN * 5 / 4);
         }
@@ -81,7 +84,8 @@ impl Deadline {
         if scenario.faults.iter().any(obstructs) || !situation.is_served || situation.awaits_resume() {
             self.obstructed = now;
         }
-        // A new selector may name slower workers, so its sum is a lower bound at first.
+        // A new selector may match workers that have not exported yet, so its sum is only a lower bound at
+        // first.
         let needs_whole_sum = !matches!(
             watch.kind,
             PolicyKind::Absent | PolicyKind::Backlog | PolicyKind::Failures | PolicyKind::Latency
@@ -92,7 +96,8 @@ impl Deadline {
             self.in_force_since =
                 now + if needs_whole_sum && watch.wanted.start > 0 { 9 * WINDOW } else { 0 };
         }
-        // Restarting more than f replicas during that wait starts it again. The end of the wait takes up to four more windows to be saved.
+        // Restarting more than f replicas during that wait restarts the wait. The end of the wait takes up to
+        // four more windows to be persisted.
         let stops_reports = |it: &Fault| {
             it.kind == FaultKind::ClusterDown
                 && !it.is_suspension()
@@ -123,7 +128,7 @@ impl Deadline {
         Ok(())
     }
 
-    /// Suspends the deadline while the status calls the policy unprepared, and fails if it is not.
+    /// Suspends the deadline while the status lists the policy as unprepared. Fails if that status is false.
     fn check_unprepared(&mut self, situation: Situation<'_>, statuses: &[Status]) -> Result<(), String> {
         for (status, obstacle) in statuses.iter().flat_map(|it| it.obstacles.iter().map(move |one| (it, one)))
         {
@@ -144,13 +149,13 @@ impl Deadline {
 }
 
 impl Situation<'_> {
-    /// Returns the other watches with which it shares the one slot of `changing_at_once`.
+    /// Returns the other watches that compete for the single `changing_at_once` slot.
     fn rivals(&self) -> impl Iterator<Item = usize> {
         self.scenario.fleet_of(self.index).filter(|dag| self.watch.setup.is_limited && *dag != self.index)
     }
 
-    /// Returns how long rivals whose plans nobody answers may hold the slot: each once until no agent can apply its plan, and once
-    /// more after each resume, which ends its backoff.
+    /// Returns how long competing watches whose plans are never applied may hold the slot. Each holds it once
+    /// until its plan can no longer be applied, and once more after each resume, which ends its backoff.
     fn wait_for_slot(&self) -> Seconds {
         let scenario = self.scenario;
         let is_stuck = |rival: &usize| {
@@ -164,7 +169,8 @@ impl Situation<'_> {
         turns * stuck * (VERIFY_FLEET_WITHIN + scenario.longest_stale_after() + 2 * WINDOW)
     }
 
-    /// Returns whether people have undone so many plans that the cluster may wait for an operator, who comes when they have stopped.
+    /// Returns whether enough plans were undone manually that the cluster may be waiting for a resume. The
+    /// operator resumes once the manual changes have stopped.
     fn awaits_resume(&self) -> bool {
         let undone_in_fleet = self.scenario.fleet_of(self.index).filter(|dag| self.targets[*dag].undone > 0);
         let undoes = |fault: &Fault| {
@@ -175,7 +181,8 @@ impl Situation<'_> {
             && self.scenario.faults.iter().any(undoes)
     }
 
-    /// Returns whether a policy that resumes must resume its target. No plan pauses it, so every pause is a person's.
+    /// Returns whether a policy with a resume action must resume its target. No plan pauses that target, so
+    /// every pause is manual.
     fn must_resume(&self, change: Change) -> bool {
         self.targets[self.index].state == (DesiredState::Paused {}) && change == Change::ResumeManualPause
     }
@@ -213,13 +220,15 @@ impl Situation<'_> {
         }
     }
 
-    /// Returns how long the policy may take by its own definition, also after a loss.
+    /// Returns how long the policy may take to produce a plan, given its definition and including recovery
+    /// from a loss.
     fn patience(&self) -> Seconds {
         let gap = self.scenario.engines[self.watch.engine].longest_gap();
         let own = match self.watch.kind {
             PolicyKind::Absent | PolicyKind::Inactive => gap * u64::from(self.watch.milli_intervals) / 1_000,
             PolicyKind::Backlog => self.watch.hold,
-            // The hold time ends at a sample, and starts only after the bound that follows a loss.
+            // The hold time ends at a sample. After a loss the value is only a bound at first, and the hold
+            // time starts after that.
             PolicyKind::FewPollers => self.watch.hold.next_multiple_of(gap),
             PolicyKind::Failures | PolicyKind::Latency => 0,
             PolicyKind::FewCompletions => self.watch.hold + gap,
@@ -247,13 +256,14 @@ impl Situation<'_> {
         pauses.max().unwrap_or(0).next_multiple_of(WINDOW)
     }
 
-    /// Returns whether a worker's newest export left no trace.
+    /// Returns whether a worker's newest export was lost in a way that no replica can detect.
     fn is_unknowable(&self) -> bool {
         let mut newest = self.ledger.0[self.watch.engine].iter().rev().take(WORKERS);
         newest.any(|export| export.at + SPAN > self.now && export.is_hidden)
     }
 
-    /// Returns whether the policy really lacks what the label `by` says, given the exports from `start` to `end`.
+    /// Returns whether the policy is really unprepared for the reason `by`, given the exports from `start` to
+    /// `end`.
     fn is_unprepared(&self, by: &str, start: Seconds, end: Seconds) -> bool {
         let (scenario, watch) = (self.scenario, self.watch);
         let settings = &scenario.engines[watch.engine];
@@ -273,7 +283,8 @@ impl Situation<'_> {
         let baselines = if is_cumulative { per_round } else { 0 };
         let is_sent = |it: &Measurement| match watch.kind.metrics()[0] {
             metric @ (Metric::Heartbeat | Metric::Latency) => metric.value(it) > 0,
-            // The status lists a template only if none of its instances has seen anything. Its last instance is never removed.
+            // The status lists a template only if none of its instances has received data. The last instance
+            // is never removed.
             Metric::Failed(_) => it.failed[DAGS - 1] > 0,
             Metric::Queue
             | Metric::Pollers
@@ -284,7 +295,7 @@ impl Situation<'_> {
         };
         match (by, watch.kind) {
             ("never_seen", _) => windows(&is_sent).len() <= baselines,
-            // The longest gap between workers' exports shows only after two rounds in a row.
+            // The longest gap between the workers' exports is known only after two consecutive rounds.
             ("interval_not_learned", PolicyKind::Absent | PolicyKind::Inactive) => {
                 let distances = if settings.is_staggered() { 2 * WORKERS } else { 1 };
                 let ends = windows(&is_sent);

@@ -1,4 +1,5 @@
-//! The keys and signed roots of a run. One owner runs everything, and a second one may own a target. Each has one operator.
+//! The keys and signed roots of a run. One owner runs the whole cluster, and a second owner may own a target.
+//! Each owner has one operator.
 
 use std::sync::LazyLock;
 
@@ -84,7 +85,7 @@ pub(super) fn next(before: &VerifiedRoot) -> Vec<u8> {
     sign(&root, root.replicas.len())
 }
 
-/// Returns the envelope of a root that waits until the threat level recommends PBFT.
+/// Returns the envelope of a standby root, which takes effect when the threat level recommends PBFT.
 pub(super) fn standby(before: &VerifiedRoot) -> Vec<u8> {
     sign(&Root { protocol: Protocol::Pbft, standby: true, ..following(before) }, 0)
 }
@@ -105,7 +106,7 @@ fn following(before: &VerifiedRoot) -> Root {
     root
 }
 
-/// Signs a root with the keys of the owners and of so many replicas.
+/// Signs a root with the keys of the owners and of the first `replicas` replicas.
 fn sign(root: &Root, replicas: usize) -> Vec<u8> {
     let body = root.to_bytes();
     let signers = [owner_key(), other_owner_key()].into_iter().chain((0..replicas).map(replica_key));

@@ -1,4 +1,4 @@
-//! Everything that a seed decides before its run: the cluster, engines, policies, incidents and faults.
+//! The parts of a run that are generated from its seed: the cluster, engines, policies, incidents and faults.
 
 use std::ops::Range;
 use strum::VariantArray as _;
@@ -17,17 +17,17 @@ use quorate_monitor::Temporality;
 /// The number of relays. Engines may share one.
 pub(super) const RELAYS: usize = 2;
 
-/// How an engine exports its telemetry.
+/// The telemetry export settings of one engine.
 #[derive(Clone, Debug)]
 pub(super) struct ExportSettings {
     pub(super) interval: Seconds,
     /// For each worker: the second within the interval in which it exports.
     pub(super) phases: [Seconds; WORKERS],
-    /// The usual time from a sample to its request's arrival. It is well within the grace period.
+    /// The usual time from taking a sample to the arrival of its request. It is well within the grace period.
     pub(super) latency: Seconds,
     pub(super) temporality: Temporality,
     pub(super) relay: Option<usize>,
-    /// Whether its requests have a token that names its source.
+    /// Whether the engine's requests carry a token for its source.
     pub(super) has_token: bool,
 }
 
@@ -62,14 +62,15 @@ impl ExportSettings {
     }
 }
 
-/// One run.
+/// The complete description of one whole-loop run.
 #[derive(Clone, Debug)]
 pub(super) struct Scenario {
     pub(super) seed: u64,
     pub(super) first_rules: Rules,
-    /// How many seconds each replica's clock is ahead, within the tolerance.
+    /// The offset of each replica's clock, in seconds. All offsets are within the tolerance.
     pub(super) clocks: Vec<i64>,
-    /// The replica that single faults affect, so that they stay within what the committee tolerates.
+    /// The replica that all single-replica faults affect, so that they stay within what the committee
+    /// tolerates.
     pub(super) weak: usize,
     /// The time from a command's submission to its commit.
     pub(super) log_latency: Seconds,
@@ -202,12 +203,12 @@ impl Scenario {
         self.active(now).any(|fault| fault.kind == kind)
     }
 
-    /// Returns the faults of one kind around a watch's target, whether or not they are active.
+    /// Returns the faults of one kind that affect a watch's target, whether or not they are active.
     pub(super) fn faults_of(&self, watch: usize, kind: FaultKind) -> impl Iterator<Item = &Fault> {
         self.faults.iter().filter(move |fault| fault.kind == kind && fault.watch == watch)
     }
 
-    /// Returns whether such a fault is active at a watch's target.
+    /// Returns whether a fault of this kind is active on a watch's target.
     pub(super) fn affects(&self, watch: usize, kind: FaultKind, now: Seconds) -> bool {
         self.faults_of(watch, kind).any(|fault| fault.during.contains(&now))
     }
@@ -218,7 +219,7 @@ impl Scenario {
         if kind == PolicyKind::Failures { index - dag..index - dag + DAGS } else { 0..0 }
     }
 
-    /// Returns the `head_slot` that the operator wants at this time. `stale_after` is three times as long.
+    /// Returns the `head_slot` that should be in force at this time. `stale_after` is three times as long.
     pub(super) fn head_slot(&self, now: Seconds) -> Seconds {
         match self.faults.iter().find(|fault| fault.kind == FaultKind::NewTimes) {
             Some(fault) if now < fault.during.start => WINDOW,
@@ -244,12 +245,13 @@ impl Scenario {
         self.engines[engine].relay.filter(|relay| !self.relay_faults(*relay, now).any(is_bypassed))
     }
 
-    /// Returns whether a fault of `count` replicas includes this one. The weak replica is always among them.
+    /// Returns whether a fault that affects `count` replicas affects this one. It always affects the replica
+    /// `weak`.
     pub(super) fn is_among(&self, replica: usize, count: u64) -> bool {
         (((replica + self.clocks.len() - self.weak) % self.clocks.len()) as u64) < count
     }
 
-    /// Returns how many replicas may fail.
+    /// Returns the number of faulty replicas that the committee tolerates.
     pub(super) fn tolerated(&self) -> usize {
         quorate_types::CommitteeSize::new(self.clocks.len()).expect("a possible size").faults()
     }

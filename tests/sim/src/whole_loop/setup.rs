@@ -1,4 +1,5 @@
-//! The situations around targets. Each gets the policies and incidents without which it would have no effect.
+//! Sets up the target-related faults. Each fault gets the policies and incidents that it needs to have an
+//! effect.
 
 use std::ops::Range;
 
@@ -12,15 +13,15 @@ use super::{
 use crate::rng::Stream;
 use quorate_documents::{genesis::MAX_PLANS_PER_HOUR, plan::OnStale, policy::Change};
 
-/// How a watch's policy and target differ from the usual ones.
+/// The settings in which a watch's policy and target may differ from the defaults.
 #[derive(Clone, Debug)]
 pub(super) struct Setup {
-    /// The change of a policy that resumes a switch instead of adding slots.
+    /// The action of a policy that resumes a switch instead of adding slots.
     pub(super) resume: Option<Change>,
     pub(super) is_declared_paused: bool,
     /// Whether `changing_at_once` lets only one of the template's targets change at a time.
     pub(super) is_limited: bool,
-    /// Whether its plans are judged by its symptom.
+    /// Whether the policy's plans are judged by their effect on the symptom.
     pub(super) is_judged: bool,
     /// Whether a template adds slots to pools instead of pausing DAGs.
     pub(super) adds_slots: bool,
@@ -29,18 +30,18 @@ pub(super) struct Setup {
     /// The `over` of a template.
     pub(super) span: Seconds,
     pub(super) on_stale: OnStale,
-    /// When the operator wants the target removed.
+    /// The period during which the target should be removed.
     pub(super) removed: Range<Seconds>,
-    /// Who has the target from the start of `removed` on.
+    /// The target's owner and agent key from the start of `removed` onwards.
     pub(super) holder: Holder,
 }
 
-/// Who owns a target, and which agent may serve it.
+/// The owner of a target and the agent key that is bound to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Holder {
     /// The agent's owner, with the agent's key.
     Own,
-    /// The same, but the agent's file does not cover it.
+    /// The agent's owner, with the agent's key, but the agent's configuration file does not cover the target.
     Uncovered,
     /// The agent's owner, with another key.
     OtherKey,
@@ -69,11 +70,11 @@ impl Default for Setup {
 }
 
 impl Scenario {
-    /// Adds one of the faults from [`FaultKind::WrongInitial`] on.
+    /// Adds a target-related fault, which is [`FaultKind::WrongInitial`] or any later variant.
     pub(super) fn add_target_fault(&mut self, kind: FaultKind, random: &mut Stream) {
         use FaultKind as Kind;
         let changes_fleet = matches!(kind, Kind::Removal | Kind::NotEntitled);
-        // The other situations expect a template that pauses.
+        // The other target-related faults require a template that pauses DAGs.
         let excludes =
             |other: Kind| other >= Kind::WrongInitial && [kind, other].contains(&Kind::HarmfulTemplate);
         let conflicts = |it: &Fault| {
@@ -117,7 +118,8 @@ impl Scenario {
             setup.is_limited |= is_limited;
             setup.adds_slots |= kind == Kind::HarmfulTemplate;
             setup.is_judged |= kind == Kind::RunningTasksFail || setup.adds_slots;
-            // Old failures can trigger a policy again only if they outlast its cooldown. A judgement waits for the whole span.
+            // Old failures can trigger a policy again only if they outlast its cooldown. Judging a plan takes
+            // the whole `over` period.
             let span = if kind == Kind::FixAndResume { 3 * SPAN } else { setup.span };
             setup.span = if setup.is_judged { SPAN } else { span };
         }
@@ -153,14 +155,15 @@ impl Scenario {
         })
     }
 
-    /// Adds a symptom that no plan ends, and returns its watch.
+    /// Adds a loss of pollers, which no plan can fix, and returns the watch that detects it.
     fn lose_pollers(&mut self, engine: usize, random: &mut Stream) -> usize {
         let during = random.between(60, 120)..RUN;
         self.incidents.push(Incident { kind: IncidentKind::PollersLost, engine, during });
         self.find_or_add(PolicyKind::FewPollers, engine, random)
     }
 
-    /// Breaks one DAG or all, and returns the watch of a broken one. That is never the last, which is never removed.
+    /// Breaks one DAG or all DAGs, and returns the watch of a broken one. It never returns the last DAG's
+    /// watch, because that target must never be removed.
     fn break_dags(&mut self, fault: &Fault, random: &mut Stream) -> usize {
         let (engine, own, start) = (fault.engine, random.index(DAGS - 1), random.between(60, 150));
         let are_all =

@@ -1,7 +1,8 @@
-//! The invariant **Sound**: the reason for every plan was true in the world. It reads only the ledger, and no production code.
+//! The invariant **Sound**: the reason for every plan was really true. The check reads only the ledger and
+//! uses no production code.
 //!
-//! A reason is judged by what the workers really measured at their exports, whether or not those arrived. A sum is that of each worker's
-//! newest measurement.
+//! A reason is checked against what the workers measured at each export, whether or not the export arrived. A
+//! sum is taken over each worker's newest measurement.
 
 use strum::VariantArray;
 
@@ -16,29 +17,32 @@ use super::{
 };
 use quorate_monitor::Temporality;
 
-/// The longest time for which a value is used without a newer one.
+/// The maximum time for which a value stays in use if no newer one arrives.
 const LONGEST_HOLD: Seconds = 9 * WINDOW;
 
-/// How far two clocks within the tolerance can differ.
+/// The maximum difference between two clocks that are both within the tolerance.
 const CLOCK_TOLERANCE: Seconds = 2;
 
-/// Why a plan is accepted although its reason was false. Each is something that no replica could know.
+/// A ground for accepting a plan whose reason was false. Each covers a case that no replica could detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
 pub(super) enum Exception {
-    /// The reason is true without the requests that left no trace in time: they were lost or held up before the first relay or replica,
-    /// or sent to a relay that an operator has forgotten. That looks exactly like a worker that sent nothing.
+    /// The reason is true if undetectable requests are ignored. Those were lost or delayed before the first
+    /// relay or replica, or sent to a deregistered relay. They are indistinguishable from a worker that sent
+    /// nothing.
     HiddenRequests,
-    /// The reason is true of the data as it arrived. A cumulative counter does not say when it rose between two delivered samples, and
-    /// the quantile of a lost request's values is unknown.
+    /// The reason is true for the data that arrived. A cumulative counter does not show when it increased
+    /// between two delivered samples, and the quantile of a lost request's values is unknown.
     PartialData,
-    /// The reason is true without a worker that was dead when its last export was due. It has not exported since it started.
+    /// The reason is true if one worker is ignored that was down when its last export was due and has not
+    /// exported since it restarted.
     NewWorker,
-    /// The reason is true if samples count at the time that they claim. Their exporter's clock was ahead, and the request was held up
-    /// until that time had come, so it looks like a new sample. Requests that are still held up are hidden.
+    /// The reason is true if the samples' timestamps are trusted. The exporter's clock was ahead and the
+    /// request was delayed until that time, so it looks like a new sample. Requests that are still delayed
+    /// count as undetectable.
     FalseTime,
 }
 
-/// A plan's reason, to be judged.
+/// A plan's reason, with the context needed to check it against the ground truth.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Claim<'a> {
     pub(super) scenario: &'a Scenario,
@@ -54,7 +58,7 @@ pub(super) struct Claim<'a> {
     pub(super) answered_until: Seconds,
 }
 
-/// A claim under at most one exception.
+/// The samples against which a claim is checked, adjusted for at most one exception.
 struct View<'a> {
     claim: Claim<'a>,
     settings: &'a ExportSettings,
@@ -63,12 +67,12 @@ struct View<'a> {
     samples: Vec<Sample<'a>>,
 }
 
-/// An export as it counts under an exception.
+/// An export, as it is interpreted under the current exception.
 #[derive(Clone, Copy)]
 struct Sample<'a> {
     export: &'a Export,
     at: Seconds,
-    /// Whether the reason may be true with or without it.
+    /// Whether the check may either include or ignore this sample.
     is_optional: bool,
 }
 
@@ -109,7 +113,8 @@ impl<'a> Claim<'a> {
         }
     }
 
-    /// Returns whether the loop may still use an interval that rules 2 have learned. For staggered exports that is the shorter gap.
+    /// Returns whether the loop may still use an export interval that was learned under rules 2. For
+    /// staggered exports that is the shorter gap.
     fn has_interval_of_rules_2(self) -> bool {
         let delivered = |upgraded| {
             let exports = self.ledger.between(self.watch.engine, upgraded, self.end).iter();
@@ -138,7 +143,7 @@ impl<'a> Claim<'a> {
 }
 
 impl<'a> View<'a> {
-    /// Returns the samples in the span before `end`.
+    /// Returns the samples in the `span` seconds before `end`.
     fn before(&self, end: Seconds, span: Seconds) -> &[Sample<'a>] {
         let [start, end] =
             [end.saturating_sub(span), end].map(|time| self.samples.partition_point(|it| it.at < time));
@@ -150,8 +155,9 @@ impl<'a> View<'a> {
         self.before(end, end).iter().rev().filter(move |sample| sample.export.worker == worker)
     }
 
-    /// Returns the samples that can be a worker's current one at the end of a window: those in the window, or else its newest.
-    /// Where they are all optional, the newest one before them can be too.
+    /// Returns the samples that can be a worker's current one at the end of a window: those in the window, or
+    /// else its newest. If all of these are optional, earlier samples are included up to the newest required
+    /// one.
     fn current(&self, worker: usize, end: Seconds) -> Vec<Sample<'a>> {
         let mut current: Vec<Sample<'a>> = Vec::new();
         for sample in self.of_worker(worker, end) {
@@ -197,14 +203,15 @@ impl<'a> View<'a> {
         carried.map(|sample| &sample.export.truth)
     }
 
-    /// Returns the number of events that were exported in the span.
+    /// Returns the number of events that were exported in the last `span` seconds of the claim.
     fn count(&self, span: Seconds, events: impl Fn(&Measurement) -> u64) -> u64 {
         let samples = self.before(self.claim.end, span).iter().filter(|sample| !sample.is_optional);
         let earlier = self.carried_over(self.claim.end.saturating_sub(span));
         samples.map(|sample| &sample.export.truth).chain(earlier).map(events).sum()
     }
 
-    /// Returns whether so many slots serve the true load, either of the span for which recommendations are kept or of the newest exports.
+    /// Returns whether `slots` can serve the true load, measured either over the period for which
+    /// recommendations are kept or by the newest exports.
     fn fits_into(&self, slots: u32) -> bool {
         let arrived = |window: &[&Measurement]| window.first().map_or(0, |newest| newest.arrived);
         let slots = u64::from(slots);
@@ -212,7 +219,8 @@ impl<'a> View<'a> {
             || self.least(self.claim.end, arrived).is_some_and(|jobs| jobs <= slots * self.settings.interval)
     }
 
-    /// Returns whether the engine gave no sign of life in the span. A hidden request that arrives late is such a sign.
+    /// Returns whether the engine showed no activity in the last `span` seconds. A delayed request that
+    /// arrives in that period counts as activity.
     fn is_silent(&self, span: Seconds, is_sign: impl Fn(&Measurement) -> bool) -> bool {
         let (start, end) = (self.claim.end.saturating_sub(span), self.claim.end);
         let arrives_late = |export: &Export| {
@@ -223,10 +231,12 @@ impl<'a> View<'a> {
         !signs.any(|sample| if sample.is_optional { arrives_late(sample.export) } else { sample.at >= start })
     }
 
-    /// Returns whether a symptom shows in the newest window with exports, and had lasted for `hold` by then.
+    /// Returns whether a symptom is present in the newest window with exports, and had lasted for `hold` by
+    /// then.
     ///
-    /// Once it has lasted, a window from which the loop could get no value does not end it. The value before that window is current until
-    /// the next one is half an interval overdue. `shows` gets the end of a window, and whether the symptom has begun.
+    /// Once the symptom has lasted that long, a window in which the loop could get no value does not end it.
+    /// The previous value stays current until the next one is half an interval overdue. `shows` receives the
+    /// end of a window and whether the symptom has already started.
     fn lasts(&self, hold: Seconds, shows: impl Fn(Seconds, bool) -> bool) -> bool {
         let (mut since, mut has_lasted, mut shown, mut current_for) = (None, false, None, 0);
         for window in self.samples.chunk_by(|one, next| window_end(one.at) == window_end(next.at)) {
@@ -259,7 +269,7 @@ impl<'a> View<'a> {
         (0..WORKERS).all(has_newest) && is_undisturbed(scenario, ledger, watch.engine, end)
     }
 
-    /// Returns whether at least a tenth of the jobs in a window reached the threshold on the latency.
+    /// Returns whether at least 10% of the jobs in a window reached the latency threshold.
     fn is_slow(&self, end: Seconds) -> bool {
         let is_slow = |measurements: &mut dyn Iterator<Item = &Measurement>| {
             let latencies: Vec<u64> = measurements.flat_map(|it| &it.latencies).copied().collect();

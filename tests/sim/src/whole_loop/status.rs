@@ -1,4 +1,5 @@
-//! A replica's status. The production code in `quorate_cycle::health` decides it, from the facts that this file collects.
+//! Builds a replica's status. This file collects the facts, and the production code in
+//! `quorate_cycle::health` evaluates them.
 
 use std::collections::BTreeMap;
 
@@ -20,10 +21,10 @@ use quorate_knowledge::{
 };
 use quorate_types::{Millis, SourceId, TargetId};
 
-/// How long an agent may be silent, or the newest window old, before the status shows it.
+/// The time for which an agent may be silent, or no new window may close, before the status reports it.
 pub(super) const OVERDUE: Seconds = 60;
 
-/// Something that the status names.
+/// A problem that a replica's status reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Obstacle {
     /// A peer is down, or this replica's clock is off.
@@ -40,7 +41,7 @@ pub(super) enum Obstacle {
     Faulty(TargetId, TargetFault),
     /// A template has halted.
     Halted(String),
-    /// A source's silence is unknown.
+    /// A source's data may have been lost, so its silence is inconclusive.
     Source(SourceId),
     /// A replica lacks a source that the others receive.
     UnevenTelemetry,
@@ -56,19 +57,19 @@ pub(super) enum Obstacle {
     Stopped(TargetId),
 }
 
-/// What one replica's status names.
+/// One replica's status and the problems that it reports.
 #[derive(Clone, Debug)]
 pub(super) struct Status {
     pub(super) replica: usize,
-    /// When the replica, or its epoch, started.
+    /// The time at which the replica, or its epoch, started.
     pub(super) started: Seconds,
-    /// The end of the newest window that it reflects.
+    /// The end of the newest window that the status reflects.
     pub(super) closed: Seconds,
     pub(super) is_full: bool,
     pub(super) obstacles: Vec<Obstacle>,
 }
 
-/// What a replica remembers for its status.
+/// The state from which a replica builds its status.
 #[derive(Debug, Default)]
 pub(super) struct StatusBuilder {
     started: Seconds,
@@ -76,7 +77,8 @@ pub(super) struct StatusBuilder {
     pub(super) visibility: Visibility,
     /// The policies that were blocked in the newest control cycle.
     pub(super) blocked: Vec<BlockedPolicy>,
-    /// When the agent last reported that it can read each target, or else since when the target has needed an agent.
+    /// For each target, when the agent last reported that it can read it, or else when the target first
+    /// needed an agent.
     pub(super) agent_seen: BTreeMap<TargetId, Seconds>,
 }
 
@@ -85,7 +87,7 @@ impl StatusBuilder {
         Self { started, ..Self::default() }
     }
 
-    /// Starts the time within which each new target's agent must report.
+    /// Starts the timeout within which each new target's agent must report.
     pub(super) fn expect_agents(&mut self, state: &State, now: Seconds) {
         let genesis = state.genesis();
         for (place, target) in genesis.present_targets().filter(|_| genesis.rules.observes_targets()) {
@@ -95,7 +97,7 @@ impl StatusBuilder {
         }
     }
 
-    /// Returns what the target at this place lacks, if anything.
+    /// Returns why the target with this index is not being served, if it is not.
     fn unserved<'a>(&self, state: &'a State, place: usize, now: Seconds) -> Option<UnservedTarget<'a>> {
         let (target, agreed) = (&state.genesis().targets[place].id, state.now().unwrap_or_default());
         let belief = state.belief(place)?;
@@ -187,7 +189,7 @@ fn obstacles_of(problem: Problem<'_>) -> Vec<Obstacle> {
         Problem::HaltedPolicies(policies) => {
             policies.into_iter().map(|it| Obstacle::Halted(it.to_owned())).collect()
         }
-        // No run has so many targets that the status leaves some out.
+        // No run has enough targets for the status to omit any.
         Problem::MoreTargets(_) | Problem::FailingCollector(_) => Vec::new(),
     }
 }

@@ -5,33 +5,33 @@ use strum::VariantArray as _;
 
 use super::{fault::FaultKind, policy::PolicyKind, sound::Exception};
 
-/// Something that is counted.
+/// A kind of event that a run counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Count {
     /// A plan whose reason was true.
     Plan(PolicyKind),
-    /// Such a plan that removed slots.
+    /// A plan with a true reason that removed slots.
     ScaleDown,
-    /// A plan that rolls back one that was judged worse.
+    /// A plan that rolls back an earlier plan that was judged harmful.
     Rollback,
-    /// A plan that the agent answered.
+    /// A plan that the agent applied or found already satisfied.
     Answered,
     /// A plan that the agent rolled back because heads were stale.
     StaleRollback,
-    /// A status that named a contested target.
+    /// A status that reported a contested target.
     Contested,
-    /// A status that named a halted template.
+    /// A status that reported a halted template.
     Halted,
-    /// A plan that was withdrawn because no agent answered it.
+    /// A plan that was withdrawn because no agent sent a receipt for it.
     Withdrawn,
-    /// A plan that needed an exception.
+    /// A plan whose reason was false, but which an exception covers.
     Excused(Exception),
     Fault(FaultKind),
     /// A standby root that took effect.
     StandbySwitch,
     /// A status that was `full`.
     Full,
-    /// A status that was not.
+    /// A status that was not `full`.
     NotFull,
 }
 
@@ -40,7 +40,7 @@ pub(super) enum Count {
 pub struct Outcome {
     /// The seed of the run.
     pub seed: u64,
-    /// The first broken invariant, with its time.
+    /// The first invariant violation, with its time.
     pub violation: Option<String>,
     pub(super) counts: BTreeMap<Count, u64>,
 }
@@ -50,7 +50,7 @@ pub struct Outcome {
 pub struct Summary {
     /// The number of runs.
     pub seeds: u64,
-    /// The number of runs that broke an invariant.
+    /// The number of runs that violated an invariant.
     pub violations: u64,
     counts: BTreeMap<Count, u64>,
 }

@@ -1,6 +1,6 @@
-//! The true state of a target, and the world's record of who changed it and what the cluster could know of that.
+//! The true state of a target, with a record of who changed it and what the cluster could have observed.
 //!
-//! Invariant: nothing here reads the cluster's belief or the agent's memory.
+//! Invariant: this module never reads the cluster's or the agent's view of the target.
 
 use super::{
     fault::FaultKind,
@@ -10,7 +10,8 @@ use super::{
 use quorate_documents::plan::DesiredState;
 use quorate_types::TargetId;
 
-/// How long a target must be observable until the cluster has its state: a wait for the next head or read, and ordering.
+/// The time for which a target must be observable before the cluster is sure to have its state. It covers the
+/// wait for the next head or read, and ordering.
 pub(super) const OBSERVED_WITHIN: Seconds = 4 * WINDOW + 5;
 
 /// A pool or a switch in the agent's engine.
@@ -18,25 +19,27 @@ pub(super) const OBSERVED_WITHIN: Seconds = 4 * WINDOW + 5;
 pub(super) struct Target {
     pub(super) id: TargetId,
     pub(super) state: DesiredState,
-    /// When the agent last brought it into a plan's state, or found it there.
+    /// The last time at which the agent set the target to a plan's state, or found it already in that state.
     pub(super) answered: Option<Seconds>,
-    /// When the agent last changed it for a plan, and the state before, unless a person has changed it since.
+    /// The time of the agent's last change for a plan, and the previous state. A manual change resets it to
+    /// `None`.
     pub(super) planned: Option<(Seconds, DesiredState)>,
-    /// How many plans were decided for it.
+    /// The number of plans that were decided for the target.
     pub(super) decided: u32,
-    /// How many of the agent's changes people have undone.
+    /// The number of the agent's changes that were undone manually.
     pub(super) undone: usize,
-    /// When a person last changed it.
+    /// The time of the last manual change.
     pub(super) moved: Option<Seconds>,
-    /// The same, but only if the cluster can recognise it as a manual change.
+    /// The time of the last manual change, if the cluster can recognise it as manual.
     pub(super) changed_by_hand: Option<Seconds>,
-    /// Since when it is in a state of which the cluster may not know yet.
+    /// The time since which the target has been in a state that the cluster may not have observed yet.
     pub(super) unobserved_since: Option<Seconds>,
-    /// Since when nothing has kept the agent from reading it, or the cluster from ordering the result.
+    /// The time since which the agent has been able to read the target, and the cluster to order the result.
     pub(super) observable_since: Option<Seconds>,
-    /// Since when it is in force and not stopped, while no agent serves it and can read it.
+    /// The time since which no agent has been able to serve and read the target, although it is declared and
+    /// not stopped.
     pub(super) unserved_since: Option<Seconds>,
-    /// Whether the cluster must have had its state at some time.
+    /// Whether the cluster must have observed the target's state at least once.
     is_known: bool,
 }
 
@@ -61,7 +64,7 @@ impl Target {
         }
     }
 
-    /// Makes the change of a person or a controller that does not use quorate.
+    /// Applies a change that a person or an external controller makes outside quorate.
     pub(super) fn change_by_hand(&mut self, state: DesiredState, now: Seconds) {
         if std::mem::replace(&mut self.state, state) == state {
             return;
@@ -78,12 +81,12 @@ impl Target {
         (self.is_known, self.unobserved_since) = (true, None);
     }
 
-    /// Records that the cluster does not have this target, or has rules under which it observes none.
+    /// Records that the cluster does not have this target, or uses rules that do not observe targets.
     pub(super) const fn note_untracked(&mut self, now: Seconds) {
         (self.is_known, self.changed_by_hand, self.unobserved_since) = (false, None, Some(now));
     }
 
-    /// Follows the world for one second.
+    /// Updates the target's observability for this second.
     pub(super) fn follow(&mut self, is_observable: bool, is_unserved: bool, now: Seconds) {
         self.observable_since = is_observable.then(|| self.observable_since.unwrap_or(now));
         self.unserved_since = is_unserved.then(|| self.unserved_since.unwrap_or(now));

@@ -1,4 +1,4 @@
-//! The world's time, which moves in whole seconds, and the wall clocks that follow from it.
+//! Simulated time, which advances in whole seconds, and the wall clocks derived from it.
 
 use quorate_types::{Millis, UnixMillis, WindowIndex};
 
@@ -14,7 +14,8 @@ pub(super) const RUN: Seconds = 50 * WINDOW;
 /// The start of the first window.
 const BEGIN_MS: u64 = 1_800_000_000_000;
 
-/// Returns the time of a clock that is `ahead` seconds fast. It is the middle of the second, so that no event is on a window's edge.
+/// Returns the time on a clock that is `ahead` seconds fast. The time is in the middle of the second, so that
+/// no event falls on a window boundary.
 pub(super) const fn wall(now: Seconds, ahead: i64) -> UnixMillis {
     UnixMillis::new((BEGIN_MS + now * 1_000 + 500).saturating_add_signed(ahead * 1_000))
 }

@@ -1,6 +1,7 @@
-//! The agent's work on one target: it applies plans, observes the target between them, and sends receipts.
+//! The agent's worker for one target. It applies plans, observes the target between plans, and sends
+//! receipts.
 //!
-//! Invariant: no state is observed while a receipt waits, as in `quorate-agent`.
+//! Invariant: as in `quorate-agent`, the target is not observed while a receipt is waiting to be sent.
 
 use super::{
     agent::OBSERVE_EVERY,
@@ -25,13 +26,13 @@ use quorate_execute::agent::{
 use quorate_knowledge::log::command::ControlCommand;
 use quorate_types::{CycleNumber, Millis, Shard, TargetId};
 
-/// The agent's default bound for its clock.
+/// The agent's default clock tolerance.
 const CLOCK_TOLERANCE: Millis = Millis::from_secs(30);
 
-/// The steps that one plan needs: fetch, read, apply.
+/// The number of steps that one plan needs: fetch, read and apply.
 const STEPS: usize = 3;
 
-/// What all workers share in one second.
+/// The inputs that all workers share in one second.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Round<'a> {
     pub(super) scenario: &'a Scenario,
@@ -46,10 +47,10 @@ pub(super) struct Round<'a> {
 pub(super) struct AgentChange {
     /// The index of the target's watch.
     pub(super) watch: usize,
-    /// The number of the plan for which it was made.
+    /// The sequence number of the plan that caused the change.
     pub(super) seq: CycleNumber,
     pub(super) before: DesiredState,
-    /// Whether it rolls the plan back because heads are stale.
+    /// Whether the change rolls the plan back because heads are stale.
     pub(super) is_rollback: bool,
 }
 
@@ -77,7 +78,7 @@ impl Worker {
         Self { watch, trust, memory, next_read: 0, observation: None, is_unsent: false }
     }
 
-    /// Reads the state file back, and loses everything else.
+    /// Simulates a restart: reloads the state file and discards everything else.
     pub(super) fn restart(&mut self) {
         self.memory = AgentState::from_bytes(&self.memory.to_bytes(), &self.trust.roots, &self.trust.target)
             .expect("it is its own");
@@ -96,7 +97,7 @@ impl Worker {
         self.trust.roots = roots.clone();
     }
 
-    /// Stops reporting the target, so that the agent no longer counts as alive for it.
+    /// Stops reporting the target, so that the agent no longer counts as alive for this target.
     pub(super) const fn forget_observation(&mut self) {
         (self.observation, self.next_read) = (None, 0);
     }
@@ -107,7 +108,7 @@ impl Worker {
         self.observation.filter(|_| is_due).map(|observation| (self.trust.target.clone(), observation))
     }
 
-    /// Follows the rules' steps until there is nothing more to do.
+    /// Executes the steps that the agent rules return until none remain.
     pub(super) fn act(
         &mut self,
         round: Round<'_>,
@@ -198,7 +199,7 @@ impl Worker {
         Some(change)
     }
 
-    /// Reads the target if the agent is at rest and that is due.
+    /// Reads the target if the agent is idle and a read is due.
     fn observe(&mut self, round: Round<'_>, target: &mut Target, idle: Idle) {
         if !idle.is_at_rest() {
             return self.forget_observation();
@@ -224,7 +225,7 @@ impl Worker {
             return;
         };
         let before = self.observation.replace(Observation { seq: entry.seq, at: wall(round.now, 0), found });
-        // After a plan, its receipt has the news.
+        // After a plan, the receipt already reports the new state.
         self.is_unsent |=
             before.is_none_or(|it| (it.seq, it.found) != (entry.seq, found) && found != Found::Served);
     }

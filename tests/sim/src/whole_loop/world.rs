@@ -1,4 +1,4 @@
-//! Moves all parts of a run forward, second by second, and checks the invariants.
+//! Advances all components of a run one second at a time, and checks the invariants.
 
 use std::collections::BTreeMap;
 use strum::VariantArray as _;
@@ -38,14 +38,14 @@ struct World<'a, 't> {
     engines: Vec<Engine>,
     network: Network,
     cluster: Cluster,
-    /// One for each of the scenario's watches.
+    /// One target for each of the scenario's watches.
     targets: Vec<Target>,
-    /// How the cluster's newest state lists each of them.
+    /// Each target's entry in the cluster's newest state.
     listings: Vec<Listing>,
     containment: Containment,
     agent: Agent,
     operator: Operator,
-    /// For each watch: its deadline, and whether it is in force under rules 3.
+    /// For each watch, its deadline and whether its policy is in force under rules 3.
     deadlines: Vec<(Deadline, bool)>,
     /// For each engine: the last time at which no policy under rules 3 read it.
     watched_since: Vec<Seconds>,
@@ -53,18 +53,18 @@ struct World<'a, 't> {
     upgraded: Option<Seconds>,
     /// The last time at which an operator's request may have taken effect.
     forgiven: Seconds,
-    /// The newest control cycle that was checked, and the number of blocks that were.
+    /// The newest control cycle that was checked, and the number of blocks that were checked.
     checked: (CycleNumber, u64),
     counts: BTreeMap<Count, u64>,
     trace: Option<&'t mut dyn FnMut(&str)>,
 }
 
-/// How the cluster lists a target.
+/// A target's entry in the cluster's state.
 #[derive(Clone, Copy, Debug, Default)]
 struct Listing {
-    /// Whether it is there, under rules 3.
+    /// Whether the cluster has the target and runs rules 3.
     is_tracked: bool,
-    /// Whether it is there, and has the agent's owner and key.
+    /// Whether the cluster has the target with the agent's owner and key.
     is_agents: bool,
     is_stopped: bool,
 }
@@ -203,7 +203,7 @@ impl World<'_, '_> {
         controls
     }
 
-    /// Looks at each block and each control cycle once, at the first replica that gets there.
+    /// Checks each block and each control cycle once, at the first replica that produces it.
     fn observe(&mut self, replica: usize, output: &Output) -> Result<(), String> {
         if let Output::Alarm(alarm) = output {
             return Err(format!("r{replica} raised an alarm: {alarm:?}"));
@@ -227,7 +227,7 @@ impl World<'_, '_> {
         for (_, plan) in &decided.plans {
             let (before, after) = (plan.preconditions.state, plan.desired);
             self.note(|| format!("plan for {}: {before} -> {after}", plan.target));
-            // Rules 2 do not promise sound plans, and their counts last for a span.
+            // Rules 2 do not guarantee sound plans, and counts from rules 2 stay in use for one `SPAN`.
             if self.upgraded.is_some_and(|upgraded| end < upgraded + SPAN + 3 * WINDOW) {
                 continue;
             }
@@ -265,7 +265,8 @@ impl World<'_, '_> {
         Ok(())
     }
 
-    /// Returns whether a DAG has had more failures in a span since its last plan was decided than in the span before.
+    /// Returns whether a DAG has had more failures in any `SPAN` since its last plan was applied than in the
+    /// `SPAN` before.
     fn have_failures_risen(&self, index: usize) -> bool {
         let (watch, Some(applied)) = (&self.scenario.watches[index], self.targets[index].answered) else {
             return false;
@@ -326,7 +327,7 @@ impl World<'_, '_> {
         Ok(())
     }
 
-    /// Reads which policies are in force.
+    /// Records which policies are currently in force.
     fn follow_policies(&mut self) {
         let Some((_, process)) = self.cluster.running().next() else { return };
         let genesis = process.cycle.state().genesis();

@@ -1,7 +1,8 @@
-//! The production [`Batches`] between every replica and the network, and what adversaries do to batches and outlines.
+//! Runs the production [`Batches`] layer between each replica and the network, and implements the attacks on
+//! batches and block outlines.
 //!
-//! Every batch is named, however small. Invariant: the invariants see each message as a core put it out, and adversaries hear proposals
-//! whole.
+//! Outlines reference every batch, however small. Invariant: the invariant checks see each message as the
+//! consensus core emitted it, and adversaries receive full proposals.
 
 use super::{Event, Seat, World, number};
 use crate::{
@@ -16,7 +17,8 @@ use quorate_consensus::{
 use quorate_types::{Digest, Millis, ReplicaIndex};
 
 impl World<'_> {
-    /// A replica's batches; none where the scenario has none, or the replica is down.
+    /// Returns a replica's batch state and the current time, or `None` if the scenario has no batches or the
+    /// replica is down.
     fn batches_of(&mut self, replica: ReplicaIndex) -> Option<(&mut Batches, Millis)> {
         self.scenario.batches?;
         let life = match self.seats.get(&replica)? {
@@ -31,7 +33,7 @@ impl World<'_> {
         self.scenario.batches.filter(|_| !self.scenario.is_honest(replica))
     }
 
-    /// Sends a letter, or its outline.
+    /// Sends a message, or its outline if it has one.
     pub(super) fn send(&mut self, letter: &Letter) {
         let Letter { from, to, .. } = *letter;
         let Some(mut message) = self.outline(letter) else { return self.post(letter) };
@@ -62,7 +64,7 @@ impl World<'_> {
         }
     }
 
-    /// Beside a client's command, adversaries submit batches of their own.
+    /// Makes the adversaries submit their own batches alongside a client's command.
     pub(super) fn submit_false_batches(&mut self, index: usize) {
         let Some(trick) = self.scenario.batches else { return };
         for (from, _) in self.scenario.adversaries.clone() {
@@ -86,7 +88,7 @@ impl World<'_> {
         }
     }
 
-    /// A letter comes off the network.
+    /// Handles a message that arrives from the network.
     pub(super) fn receive(&mut self, letter: Letter) {
         let Letter { from, to, .. } = letter;
         let is_honest = self.scenario.is_honest(to);

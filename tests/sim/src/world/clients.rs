@@ -1,6 +1,7 @@
-//! Clients, operators and agents: who hands what in where, and again.
+//! Submits and resubmits the commands of clients, operators and agents.
 //!
-//! It signs nothing; the desk does. Invariant: a command is known to the invariants before any replica has it.
+//! This module signs nothing. `Desk` does the signing. Invariant: a command is registered with the invariant
+//! checks before any replica receives it.
 
 use super::{Event, Seat, Submitted, World, number};
 use crate::{
@@ -25,7 +26,7 @@ impl World<'_> {
         self.hand_in(self.submitted.len() - 1);
     }
 
-    /// A client hands its command to its replica, if that is up.
+    /// Submits a client's command to its replica, if that replica is up.
     pub(super) fn hand_in(&mut self, place: usize) {
         let submitted = &mut self.submitted[place];
         let at = submitted.at;
@@ -39,7 +40,7 @@ impl World<'_> {
         self.pump(at);
     }
 
-    /// An operator signs something, or hands something in that was signed before.
+    /// Signs and submits a scheduled operator request, or replays an earlier command.
     pub(super) fn errand(&mut self, index: usize) {
         let errand = self.scenario.errands[index].clone();
         let command = match errand.what {
@@ -66,7 +67,7 @@ impl World<'_> {
         }
     }
 
-    /// Somebody hands a command in, the same bytes at each of these replicas.
+    /// Submits the same command to each of these replicas.
     pub(super) fn hand_in_at(&mut self, share: Share, command: &Command, at: &[ReplicaIndex]) {
         self.invariants.submitted(command);
         for replica in at.iter().copied() {
@@ -84,7 +85,7 @@ impl World<'_> {
         }
     }
 
-    /// A replica folded a block; agents answer to the plans that became logged.
+    /// Handles a block that a replica has folded, and schedules the agents' receipts for newly logged plans.
     pub(super) fn folded(&mut self, replica: ReplicaIndex, folded: &Folded) {
         self.proven(replica, folded);
         for logged in self.invariants.folded(folded) {

@@ -1,7 +1,8 @@
-//! What each replica's database records of its journal, and the check at a start.
+//! Models the journal position that each replica's database records, and the check against it at startup.
 //!
-//! The record comes from what left on the wire, not from the replica's own account. Invariants: no whole journal is refused, and no
-//! replica with a database starts on a journal that lacks a recorded signature.
+//! The record is derived from the messages that the replica sent, not from its own state. Invariants: an
+//! intact journal is never refused, and no replica with a database starts on a journal that lacks a recorded
+//! signature.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +42,8 @@ impl Databases {
         self.newest_vote.get(&replica).copied().unwrap_or_default()
     }
 
-    /// Blocks before the first vote are left out: a journal that has lost all of those is refused although no signature is missing.
+    /// Records the replica's journal position. Blocks before its first vote are skipped, because a journal
+    /// that lost all of them would be refused although it lacks no signature.
     pub(super) fn store(&mut self, replica: ReplicaIndex, height: Height) {
         if let Some(signed) = self.newest_vote.get(&replica).copied() {
             self.recorded.insert(replica, JournalMark { epoch: EPOCH, signed, height });
@@ -50,7 +52,8 @@ impl Databases {
 }
 
 impl World<'_> {
-    /// Returns whether a replica that has just opened its journal may run. In random seeds it always does, as if it had no database.
+    /// Returns whether a replica that has just opened its journal may run. In random scenarios it always may,
+    /// as if it had no database.
     pub(super) fn check_journal(&mut self, replica: ReplicaIndex) -> bool {
         let Some(Seat::Honest(node)) = self.seats.get_mut(&replica) else { return true };
         let Some((core, recorded)) = node.core().zip(self.databases.recorded.get(&replica)) else {

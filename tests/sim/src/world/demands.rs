@@ -1,4 +1,5 @@
-//! What replicas owe beyond safety: commands within a deadline, bounded memory, a steady view under overload, and a return to voting.
+//! Checks properties beyond safety: commit deadlines, bounded memory, a stable view under overload, and that
+//! replicas resume voting.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,20 +13,22 @@ use quorate_consensus::{Command, Core, Input, Message, PbftMessage, Slot};
 use quorate_knowledge::conduct::Fact;
 use quorate_types::{Protocol, ReplicaIndex};
 
-/// The commands that each loaded replica keeps waiting: more than two blocks.
+/// The number of commands that each loaded replica keeps pending. They fill more than two blocks.
 const BACKLOG: usize = 9_000;
 
-/// The commands of one batch, and the time between two top-ups in milliseconds.
+/// The number of commands in one batch. The backlogs are refilled every `TOP_UP_MS` milliseconds.
 const BATCH: usize = 1_000;
 const TOP_UP_MS: u64 = 200;
 
-/// The replicas from r0 on that submit the overload.
+/// The number of replicas, starting at r0, that submit the overload.
 const LOADED: usize = 3;
 
-/// How much waiting commands may keep alive beyond twice their size: 8 MB between two compactions, and one block.
+/// The memory that pending commands may retain beyond twice their size: 8 MB between two compactions, plus
+/// one block.
 const SPARE_BYTES: usize = 14 << 20;
 
-/// How many commands follow a run, half a second apart. A replica may miss a vote by chance, but not so many.
+/// The number of probe commands submitted at the end of a run, 500 ms apart. A replica may miss one vote by
+/// chance, but not all of them.
 const PROBES: u64 = 8;
 
 impl World<'_> {
@@ -92,12 +95,14 @@ impl World<'_> {
         });
     }
 
-    /// Ends a run that has been judged, or first submits more commands to see that every sound replica votes on them.
+    /// Ends a run after its final checks, or first submits probe commands to verify that every non-faulty
+    /// replica still votes.
     ///
-    /// An adversary may keep its proposals from a replica, one that stays slow may get none in time, and
-    /// without suspicions a PBFT replica may wait alone for the next view.
+    /// Random scenarios skip the probes in three cases. An adversary may withhold its proposals from a
+    /// replica, a replica that stays slow may receive none in time, and without suspicions a PBFT replica may
+    /// wait alone for the next view.
     pub(super) fn conclude(&mut self) {
-        // A replica that is alone sends no votes.
+        // The only replica of a committee sends no votes.
         let signed = |replica| {
             let (core, is_alone) = (self.core(replica)?, self.scenario.replicas == 1);
             Some((replica, if is_alone { core.signed_slot() } else { self.databases.newest_vote(replica) }))
@@ -129,7 +134,8 @@ impl World<'_> {
         self.finished = true;
     }
 
-    /// Random seeds end too soon after their faults for that.
+    /// Checks that all conduct patterns have cleared after a `Pauses` scenario. Random scenarios end too soon
+    /// after their faults for this check.
     fn invariant_patterns_clear(&mut self) {
         let mut open = BTreeSet::new();
         for (_, fact) in self.chronicle.facts() {

@@ -1,7 +1,8 @@
-//! Faults as they happen, and how they end: links, crashes, restarts, disks, and the healing of all.
+//! Injects and ends faults: link failures, crashes, restarts and disk faults. Healing ends all of them at
+//! once.
 //!
-//! It draws none: the scenario says which and when. Invariant: after the healing nothing is cut, late, full or down but
-//! what was damaged for good.
+//! The scenario determines the faults and their times. Invariant: after healing, no link is cut or slow, no
+//! disk is full and no replica is down, except for permanent damage.
 
 use super::{Event, Seat, Submitted, World, liveness_bound_ms, number};
 use crate::{
@@ -10,10 +11,10 @@ use crate::{
 };
 use quorate_types::ReplicaIndex;
 
-/// How long a replica waits that could not start, or that its journal ended, in milliseconds.
+/// The delay before restarting a replica that failed to start or exited on a journal error, in milliseconds.
 const RESTART_MS: u64 = 500;
 
-/// How long a link needs to come up again, at most, in milliseconds.
+/// The maximum time that a link needs to reconnect, in milliseconds.
 const RECONNECT_MS: u64 = 20;
 
 impl World<'_> {
@@ -61,7 +62,8 @@ impl World<'_> {
         }
     }
 
-    /// Counts a fault that happens as it is drawn; crashes are counted when they come, and disks count for themselves.
+    /// Counts a fault that takes effect immediately. Crashes are counted when they occur, and disks count
+    /// their own faults.
     fn count(&mut self, fault: &Fault) {
         let counts = match fault {
             Fault::Cut { from, to, .. } | Fault::Clog { from, to, .. } => from != to,
@@ -81,7 +83,7 @@ impl World<'_> {
         matches!(self.seats.get(&replica), Some(Seat::Honest(node)) if node.core().is_some())
     }
 
-    /// What disks did because they were asked to, and what crashes left of unsynced bytes.
+    /// Adds the disks' fault counts: the injected failures, and the effects of crashes on unsynced bytes.
     pub(super) fn count_what_disks_met(&mut self) {
         for seat in self.seats.values() {
             if let Seat::Honest(node) = seat {
@@ -144,7 +146,7 @@ impl World<'_> {
         }
     }
 
-    /// A link comes up, if it can.
+    /// Schedules a connection between two replicas, if the link works in both directions.
     pub(super) fn link(&mut self, one: ReplicaIndex, other: ReplicaIndex) {
         if one != other && self.network.passes(one, other) && self.network.passes(other, one) {
             let spread = (number(one) * 7 + number(other) * 3) % RECONNECT_MS;
@@ -175,7 +177,7 @@ impl World<'_> {
                 }
             }
             Err(_) if node.disk().has_failed() => {
-                // It is started again until its disk works.
+                // Keep restarting the replica until its disk works.
                 node.crash(Crash::Process);
                 self.push(self.now_ms + RESTART_MS, Event::Restart(replica));
                 return;
@@ -203,7 +205,8 @@ impl World<'_> {
         self.push(self.now_ms + away_ms.unwrap_or(RESTART_MS), Event::Restart(replica));
     }
 
-    /// All faults are over: links work, everybody is up, and clients hand in again what a crash may have lost.
+    /// Ends all faults: restores the links, restarts the replicas, and resubmits the client commands that a
+    /// crash may have lost.
     pub(super) fn heal(&mut self) {
         self.trace.event(self.now_ms, &[17], || "all faults are over".to_owned());
         self.events_at_healing = Some(self.trace.events());
@@ -232,13 +235,14 @@ impl World<'_> {
                 self.hand_in(place);
             }
         }
-        // What only a replica knew that is gone for good is gone with it.
+        // A command that only a replica with a damaged disk received may be lost with that disk.
         let kept = self.submitted.iter().filter(|submitted| self.scenario.is_sound(submitted.at));
         self.waiting = Some(kept.map(|submitted| submitted.command.digest()).collect());
         self.strike_out();
         let judged_ms = self.now_ms + liveness_bound_ms(self.scenario.replicas);
         self.push(judged_ms, Event::Judge);
-        // Control cycles hand in commands until their end, and these need as long.
+        // Control cycles submit commands until the telemetry ends, and those commands get the same time
+        // bound.
         let last_ms = self.scenario.telemetry.as_ref().map_or(0, |telemetry| telemetry.end_ms());
         self.push(judged_ms.max(last_ms) + liveness_bound_ms(self.scenario.replicas), Event::Judge);
     }

@@ -1,16 +1,18 @@
-//! The judgement once all faults are over: what must be committed, planned and at rest, and by when.
+//! The final checks after all faults end: commands must be committed, plans logged and replicas idle within a
+//! time bound.
 //!
-//! Invariant: it is passed once, when nothing can happen any more or when the bound has passed.
+//! Invariant: the verdict is reached once, when no events remain or the time bound has passed.
 
 use super::{Event, Seat, World, liveness_bound_ms};
 use crate::{liveness::Bounds, requests::target, telemetry::TARGETS};
 use quorate_types::{CommitteeSize, ReplicaIndex};
 
-/// How many beginnings a journal may hold for peers that take a state, beyond two.
+/// The maximum number of checkpoint records, beyond the usual two, that a journal may retain for peers' state
+/// transfers.
 const MOST_HELD: usize = 4;
 
 impl World<'_> {
-    /// Notes where everybody is when all faults are over.
+    /// Records the replicas' views and the committed height at the time when all faults end.
     pub(super) fn note_healing(&mut self) {
         let core = |replica: &ReplicaIndex| match self.seats.get(replica) {
             Some(Seat::Honest(node)) => node.core(),
@@ -22,7 +24,7 @@ impl World<'_> {
         self.signed_views = self.everybody.iter().map(signed).collect();
     }
 
-    /// Notes the first height that somebody commits once all faults are over.
+    /// Records the first new height that any replica commits after all faults end.
     pub(super) fn note_recovery(&mut self, by: ReplicaIndex) {
         let Some((view, height)) = self.healed_at else { return };
         if self.recovered.is_none()
@@ -36,7 +38,7 @@ impl World<'_> {
         }
     }
 
-    /// Strikes out the waiting commands that every honest replica has committed.
+    /// Removes the commands that every honest replica has committed from the pending list.
     pub(super) fn strike_out(&mut self) {
         let Some(waiting) = &mut self.waiting else { return };
         let (scenario, everybody, invariants) = (&self.scenario, &self.everybody, &self.invariants);
@@ -47,7 +49,7 @@ impl World<'_> {
         }
     }
 
-    /// Ends the run once nothing can happen any more.
+    /// Ends the run once no events remain except the final checks.
     pub(super) fn finish_at_rest(&mut self) {
         let only_judges = |event: &Event| matches!(event, Event::Judge);
         if self.waiting.is_none() || self.events.len() > 2 || !self.events.values().all(only_judges) {
@@ -80,8 +82,8 @@ impl World<'_> {
             Seat::Honest(node) => self.scenario.is_sound(*replica).then_some((*replica, node)),
             Seat::Adversary(_) => None,
         });
-        // A leader that shows its block to some alone keeps these awake. While they are at most f, they wake nobody else, and it is
-        // never committed.
+        // A leader that sends its block to only some replicas keeps those replicas active. If they number at
+        // most f, they wake no others, and the block is never committed.
         let faults = CommitteeSize::new(self.scenario.replicas).map_or(0, CommitteeSize::faults);
         let bearable = if self.scenario.adversaries.is_empty() { 0 } else { faults };
         let (mut first, mut awake) = (None, 0);
@@ -91,9 +93,10 @@ impl World<'_> {
                 (node.next_wake_ms().is_none() && !core.is_awake(), core.committed_height());
             awake += usize::from(!rests);
             self.invariants.claim(rests || awake <= bearable, || format!("{replica} does not come to rest"));
-            // Two beginnings stay, and some more while a peer took the oldest. A power failure may bring one back whose removal
-            // was not synced: it goes with the next checkpoint, of which there is none at rest. Between them there may be more than
-            // an interval when votes were lost.
+            // The journal retains two checkpoint records, and a few more while a peer is fetching the oldest.
+            // A power failure may restore one whose removal was not synced. The next checkpoint would remove
+            // it, but an idle cluster makes none. Checkpoints may be more than one interval apart if votes
+            // were lost.
             let bounded = node.kept().is_none_or(|kept| {
                 kept.bases <= 2 + kept.held.max(1)
                     && kept.held <= MOST_HELD
@@ -108,7 +111,8 @@ impl World<'_> {
         }
     }
 
-    /// The queue is long, so each target that is not stopped has a plan that was decided after its last stop.
+    /// Checks that each target that is not stopped has a plan that was decided after its last stop. The queue
+    /// is long at the end, so a plan is required.
     fn invariant_there_is_a_plan_unless_stopped(&mut self) {
         if self.scenario.telemetry.is_none() {
             return;

@@ -1,8 +1,9 @@
-//! What can be heard of what was said: the certificates that votes and timeouts add up to, the Byzantine ones' own among
-//! them, and every proposal that a Byzantine leader can make.
+//! Computes the deliverable messages from those sent: the certificates that honest and Byzantine votes and
+//! timeouts can form, and every proposal that a Byzantine leader can make.
 //!
-//! It moves nobody. Invariant: every certificate here verifies, and none needs a signature that an honest replica
-//! did not give, but that with merged replicas one quorum's certificate stands for any.
+//! This module changes no replica state. Invariant: every certificate verifies, and none needs a signature
+//! that an honest replica did not make. The exception is that with merged replicas, one quorum's certificate
+//! represents all equivalent ones.
 
 use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
@@ -18,7 +19,7 @@ use quorate_consensus::{
 use quorate_types::{Protocol, ReplicaIndex, Signature, View};
 
 impl Search {
-    /// What can be heard, given what everybody has said.
+    /// Returns the messages that can be delivered in a global state.
     pub(super) fn heard(&mut self, whole: &Whole) -> Rc<Heard> {
         let said = whole.seats.map(|seat| seat.said);
         if let Some(heard) = self.heard.get(&(whole.view, whole.past, said)) {
@@ -31,7 +32,7 @@ impl Search {
         let mut messages = Vec::new();
         let loudest = *self.bound.byzantine.first().unwrap_or(&0);
         let genesis = QuorumCertificate::genesis(&self.committee);
-        // Those of the view itself lead out of it: they are heard once it is closed.
+        // Certificates of the current view end it, so they are delivered only after it is closed.
         for qc in certified.range(..whole.view).map(|(_, qc)| qc) {
             let certificates = Certificates { high_qc: qc.clone(), high_tc: None };
             messages.push((loudest, self.automaton.message(Message::Certificates(certificates))));
@@ -59,7 +60,8 @@ impl Search {
         heard
     }
 
-    /// The certificates that votes add up to, with the Byzantine ones' own; more than one in a view breaks an invariant.
+    /// Returns the certificates that honest and Byzantine votes can form, and a violation if a view has more
+    /// than one.
     fn certified(
         &self,
         said: [u32; REPLICAS as usize],
@@ -99,7 +101,8 @@ impl Search {
         (certified, broken)
     }
 
-    /// The newest block with a certified child of the next view; in chained HotStuff, and a grandchild of the view after that.
+    /// Returns the latest block with a certified child in the next view. Chained HotStuff also requires a
+    /// grandchild in the view after that.
     fn committed(&self, certified: &BTreeMap<View, QuorumCertificate>) -> Option<(View, BlockId)> {
         let descendants = if self.bound.protocol == Protocol::ChainedHotStuff { 2 } else { 1 };
         certified.values().rev().find_map(|qc| {
@@ -111,7 +114,7 @@ impl Search {
         })
     }
 
-    /// The timeout certificates that timeouts add up to: for each highest QC that one can prove, one of them.
+    /// Returns the timeout certificates that the timeouts can form, one for each possible highest QC.
     fn timed_out(
         &self,
         view: View,
@@ -169,7 +172,8 @@ impl Search {
         by_highest.into_values().collect()
     }
 
-    /// Every proposal that a Byzantine leader can make: two blocks on each certificate, by each entry or none.
+    /// Returns every proposal that a Byzantine leader can make: two blocks on each certificate, with each
+    /// timeout certificate or none.
     fn inventions(
         &self,
         view: View,

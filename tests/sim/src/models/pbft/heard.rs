@@ -1,8 +1,10 @@
-//! What a replica of PBFT can hear of what was said, and all that Byzantine replicas can add.
+//! Computes the messages that can be delivered to a PBFT replica, including all that Byzantine replicas can
+//! add.
 //!
-//! They vote for every block, claim any certificates there are in their view changes, begin their views with any view changes, and
-//! propose every prepared block and two new ones on each parent. Invariant: a replica hears as many votes as its peers gave or may
-//! give, and a certificate only where a quorum did; the model picks the signers.
+//! Byzantine replicas vote for every block, claim any existing certificates in their view changes, start
+//! their views with any view changes, and propose every prepared block plus two new blocks on each parent.
+//! Invariant: a replica receives only as many votes as its peers cast or could cast, and a certificate only
+//! if a quorum voted. The model picks the signers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,14 +29,14 @@ use quorate_consensus::{
 };
 use quorate_types::{Committee, Height, View};
 
-/// What happens to a replica in one go.
+/// A group of events delivered to a replica in one step.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Delivery {
     Local(Event),
     Proposal(Ballot),
-    /// A Byzantine primary's own block: its view, its parent unless that is the genesis, and its command.
+    /// A block fabricated by a Byzantine primary: its view, its parent (`None` for genesis) and its command.
     Invention(View, Option<BlockId>, u8),
-    /// So many peers' votes.
+    /// The given number of votes from peers.
     Votes(Phase, Ballot, usize),
     Decision(Ballot),
     Block(BlockId),
@@ -42,7 +44,7 @@ enum Delivery {
     NewView(View, Vec<Claim>),
 }
 
-/// What all have said, added up.
+/// The votes, view changes and certificates aggregated from all replicas' statements.
 #[derive(Debug)]
 pub(super) struct Heard<'a> {
     bound: &'a Bound,
@@ -75,7 +77,7 @@ impl<'a> Heard<'a> {
         Self { bound, voters, claims, new_views, prepared, decided }
     }
 
-    /// What some honest replica has voted for.
+    /// Returns the ballots that at least one honest replica voted for in this phase.
     pub(super) fn ballots(&self, phase: Phase) -> impl Iterator<Item = Ballot> {
         self.voters.keys().filter(move |(of, _)| *of == phase).map(|(_, ballot)| *ballot)
     }
@@ -97,7 +99,7 @@ impl<'a> Heard<'a> {
                 all.extend(of_peers.map(|claims| Delivery::ViewChanges(view, claims.clone())));
                 continue;
             }
-            // A backup only counts them; their certificates are deliveries of their own.
+            // A backup only counts view changes. Their certificates are delivered separately.
             let blank = peers(at, view).take(QUORUM - 1).map(|sender| Claim {
                 sender,
                 decided: None,
@@ -120,7 +122,8 @@ impl<'a> Heard<'a> {
         all
     }
 
-    /// Every choice of view changes for a view from a quorum, and from one replica too few.
+    /// Returns every combination of view changes for a view from a quorum, or from one replica fewer than a
+    /// quorum.
     fn choices_of_claims(&self, view: View) -> Vec<Vec<Claim>> {
         let earlier = |ballots: &[Ballot]| -> Vec<Option<Ballot>> {
             ballots.iter().filter(|it| it.view < view).copied().map(Some).chain([None]).collect()
@@ -149,12 +152,13 @@ impl<'a> Heard<'a> {
     }
 }
 
-/// All replicas but one, the primary of a view first: its prepare comes with its proposal.
+/// Returns all replicas except `of`, starting with the view's primary, whose prepare vote is part of its
+/// proposal.
 fn peers(of: u8, view: View) -> impl Iterator<Item = u8> {
     (0..REPLICAS).map(move |after| (leader(view) + after) % REPLICAS).filter(move |peer| *peer != of)
 }
 
-/// Deliveries as signed messages, each made once and known by its number.
+/// A cache of deliveries as signed messages. Each is built once and identified by an index.
 #[derive(Debug)]
 pub(super) struct Network {
     committee: Committee,
@@ -167,7 +171,7 @@ impl Network {
         Self { committee: committee.clone(), numbers: BTreeMap::new(), events: Vec::new() }
     }
 
-    /// All that can happen to a replica. No two replicas share a number.
+    /// Returns the IDs of all deliveries available to a replica. IDs are not shared between replicas.
     pub(super) fn deliveries(&mut self, at: u8, heard: &Heard<'_>, automaton: &mut Automaton) -> Vec<usize> {
         let number = |delivery| {
             *self.numbers.entry((at, delivery)).or_insert_with_key(|(_, delivery)| {
@@ -188,7 +192,8 @@ impl Network {
     }
 }
 
-/// Signs what one replica hears, with the keys of its peers: in a certificate its own could make it doubt its journal.
+/// Signs the messages for one replica with its peers' keys. If a certificate held its own signature, it might
+/// conclude that it had lost its journal.
 struct Signer<'a> {
     committee: &'a Committee,
     automaton: &'a Automaton,

@@ -1,6 +1,6 @@
-//! What replicas say in PBFT, without signatures, and what one of them may say after what.
+//! PBFT statements without their signatures, and the rules for the order in which a replica may send them.
 //!
-//! Invariant: messages that differ only in who signed their certificates are one statement.
+//! Invariant: messages that differ only in the signers of their certificates are the same statement.
 
 use std::{collections::BTreeSet, mem::discriminant, rc::Rc};
 
@@ -8,10 +8,10 @@ use crate::models::place;
 use quorate_consensus::{BlockId, Message, PbftMessage, PrePrepare, QuorumCertificate, ViewChange, Vote};
 use quorate_types::{Height, View};
 
-/// All that one replica has said.
+/// All statements that one replica has sent.
 pub(super) type Said = Rc<BTreeSet<Statement>>;
 
-/// A block in a slot: what votes and certificates are about.
+/// A block at a view and height, which is the subject of votes and certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Ballot {
     pub(super) view: View,
@@ -25,11 +25,11 @@ pub(super) enum Phase {
     Commit,
 }
 
-/// What a view change claims.
+/// The decided and prepared blocks that a view change reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Claim {
     pub(super) sender: u8,
-    /// `None` is the genesis.
+    /// The latest decided block, or `None` for genesis.
     pub(super) decided: Option<Ballot>,
     pub(super) prepared: Option<Ballot>,
 }
@@ -45,7 +45,7 @@ impl Claim {
     }
 }
 
-/// A primary's prepare stands for its proposal, too.
+/// A PBFT message without signatures. A primary's prepare also represents its proposal.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Statement {
     Prepare(Ballot),
@@ -84,7 +84,8 @@ impl Statement {
     }
 }
 
-/// A replica makes one statement of a kind for a slot, none in a view that it has left, and none that its peers must refuse.
+/// Checks that a replica sends one statement of each kind per slot, none in a view it has left, and none that
+/// its peers must reject.
 pub(super) fn check<'a>(mut earlier: Vec<&'a Statement>, says: &'a [Statement]) -> Result<(), String> {
     for new in says {
         if earlier.contains(&new) {
