@@ -1,5 +1,8 @@
-//! What agreement costs: `cargo bench` prints a table of the protocols on a simulated wide-area network, which is the same on every machine,
-//! and the processor time of certificates, encoding, a lone command and a control cycle on this one.
+//! Benchmarks the cost of consensus.
+//!
+//! `cargo bench` prints a table of the protocols on a simulated wide-area network, which is identical on
+//! every machine. It also prints the CPU time, on this machine, of certificate verification, encoding, a
+//! single command and a control cycle.
 //!
 //! `quorate bench consensus` measures real processes with journals and TLS.
 
@@ -23,21 +26,22 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Messages take 1 to 50 ms, as between data centres of a continent.
+/// A network where messages take 1 to 50 ms, as between data centres on one continent.
 const WIDE: Conditions = Conditions { lost: 0, garbled: 0, delay: Millis::new(50), queue: usize::MAX };
 
-/// How many commands each figure is of, one after the other: fewer in large committees, where each is as many messages.
+/// Returns the number of sequential commands per measurement. Large committees use fewer, because each
+/// command needs more messages.
 const fn commands(replicas: u16) -> u16 {
     if replicas <= 7 { 200 } else { 400 / replicas }
 }
 
-/// What the honest replicas do about the faulty ones.
+/// How the honest replicas respond to the faulty ones.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Response {
     None,
-    /// As at the threat level high.
+    /// The view timer is halved, as at threat level `high`.
     HalfTimer,
-    /// That, and a quarter of it for them.
+    /// The view timer is halved, and cut to a quarter for the faulty replicas.
     LessInfluence,
 }
 
@@ -45,7 +49,8 @@ fn command(number: u16) -> Result<Command, Box<dyn Error>> {
     Ok(Command::new(number.to_le_bytes().to_vec(), vec![0; 510])?)
 }
 
-/// What each command takes from its submission to its commit at all honest replicas, and what all sent meanwhile for each.
+/// Returns the quantiles of command latency, from submission to commit at all honest replicas, and the total
+/// traffic per command.
 fn agree(
     protocol: Protocol,
     replicas: u16,
@@ -55,7 +60,7 @@ fn agree(
 ) -> Result<(Quantiles, Traffic), Box<dyn Error>> {
     let mut committee = LocalCommittee::new(protocol, replicas, network, 1)?;
     let size = CommitteeSize::new(usize::from(replicas))?;
-    // The first view's leader is among them.
+    // The faulty replicas include the leader of the first view.
     let others = if behaviour == Behaviour::Honest { 0 } else { size.faults() };
     let faulty: Vec<_> = committee.committee().replicas().skip(1).step_by(2).take(others).collect();
     faulty.iter().for_each(|replica| committee.behave(*replica, behaviour));
@@ -65,7 +70,7 @@ fn agree(
     });
     let honest: Vec<_> =
         committee.committee().replicas().filter(|replica| !faulty.contains(replica)).collect();
-    // What follows the first failures counts, not these.
+    // Warm up, so that the first failures are not part of the measurement.
     for number in 0..replicas {
         committee.agree(honest[usize::from(number) % honest.len()], &command(number)?)?;
     }
@@ -83,7 +88,7 @@ fn agree(
     ))
 }
 
-/// A table of all protocols, sizes and behaviours.
+/// Prints a table of all protocols, committee sizes and behaviours.
 #[expect(clippy::print_stdout, reason = "a benchmark tells its figures")]
 fn compare() -> Result<(), Box<dyn Error>> {
     let near = Conditions { delay: Millis::new(1), ..WIDE };
@@ -99,7 +104,8 @@ fn compare() -> Result<(), Box<dyn Error>> {
             let (calm, Traffic { messages, bytes }) =
                 agree(protocol, replicas, (Behaviour::Honest, Response::None), WIDE, count)?;
             let (silent, _) = agree(protocol, replicas, (Behaviour::Silent, Response::None), WIDE, count)?;
-            // What comes of it is here just before the first timer of a view ends.
+            // With this delay, a late replica's messages take effect just before the first timer of a view
+            // expires.
             let (late, _) =
                 agree(protocol, replicas, (Behaviour::Late(Millis::new(700)), Response::None), WIDE, count)?;
             let times =
@@ -112,7 +118,8 @@ fn compare() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// What each threat level's recommendation is worth. Late replicas know the timer, and choose the delay that is worst for the median.
+/// Prints the benefit of the response that each threat level recommends. Late replicas choose, for the given
+/// timer, the delay that is worst for the median.
 #[expect(clippy::print_stdout, reason = "a benchmark tells its figures")]
 fn under_attack() -> Result<(), Box<dyn Error>> {
     let late = |delays: &[u64]| delays.iter().map(|ms| Behaviour::Late(Millis::new(*ms))).collect();
@@ -144,7 +151,7 @@ fn under_attack() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Says how much time something takes, by the median of so many times.
+/// Runs `run` `times` times and prints the median and p99 duration.
 #[expect(
     clippy::print_stdout,
     clippy::disallowed_methods,
@@ -161,7 +168,7 @@ fn time(what: &str, times: usize, mut run: impl FnMut()) {
     println!("{what:<50} {p50_us:>9} us, p99 {p99_us} us");
 }
 
-/// Nothing happens there.
+/// A plant that produces no samples.
 struct Idle;
 
 impl Plant for Idle {

@@ -1,6 +1,7 @@
-//! Packs a recorded folder into one file: `pack_recording [--all] FOLDER FILE`; without `--all` only its
-//! metrics requests. It is how `airflow-incident.otlp.gz` and those in `tests/data` were made; nothing else
-//! needs it.
+//! Packs a recording directory into one file: `pack_recording [--all] DIRECTORY FILE`. Without `--all`, only
+//! metrics requests are packed.
+//!
+//! Its only use is to produce `airflow-incident.otlp.gz` and the recordings in `tests/data`.
 
 use quorate::recordings;
 use std::{fs::File, path::PathBuf};

@@ -1,4 +1,4 @@
-//! The `quorate` binary: it hands over to the library's command line and nothing else.
+//! The `quorate` binary. It only calls the entry point of the CLI crate.
 
 fn main() -> std::process::ExitCode {
     quorate_cli::main().into()

@@ -1,10 +1,12 @@
-//! Golden digests: recorded and generated inputs through the production monitors, fold, analysis, planning and certificates, to the same
-//! bytes on every machine and however the program was compiled. `just determinism` runs this at every level of
-//! optimisation; the simulator's package runs it in its release build. Invariant: it needs nothing but the pure library.
+//! Golden digest tests. Recorded and generated inputs pass through the production monitors, fold, analysis,
+//! planning and certification, and must produce the same bytes on every machine and with any compiler
+//! settings. `just determinism` runs these tests at every optimisation level, and the simulator's package
+//! runs them in its release build. Invariant: they depend only on the I/O-free library.
 //!
-//! A digest holds every plan that was logged, every finding, and the replicated state at the end. It changes when one of their
-//! encodings does, or a rule; its transcript in `tests/transcripts/` shows how. Those of rules 1 and 2 are released and never change. Whoever
-//! changes what the state or a detector remembers raises `Rules::state_version` as well.
+//! A digest covers every logged plan, every finding and the final replicated state. It changes when one of
+//! their encodings or a rule changes, and its transcript in `tests/transcripts/` shows how. The digests for
+//! rules 1 and 2 are released and never change. If you change what the state or a detector stores, also raise
+//! `Rules::state_version`.
 
 #[path = "support/transcript.rs"]
 mod transcript;
@@ -32,11 +34,11 @@ const WINDOW: Millis = Millis::from_secs(10);
 
 const AIRFLOW: &str = include_str!("determinism/airflow.csv");
 
-/// A recording that answers every order with the next window's samples, several times over.
+/// A plant that replays a recording several times. Each step returns the samples of the next window.
 struct Recording {
     columns: Vec<Sample>,
     rows: Vec<Vec<Option<f64>>>,
-    /// The next row, counted on over all times.
+    /// The index of the next row, counted across all repetitions.
     next: usize,
     times: usize,
 }
@@ -49,7 +51,7 @@ impl Recording {
         Self { columns, rows: lines.map(|fields| fields.map(value).collect()).collect(), next: 0, times }
     }
 
-    /// By how much a counter rises each time.
+    /// Returns how much a counter increases in one repetition.
     fn rise(&self, column: usize) -> f64 {
         self.rows.iter().filter_map(|row| row[column]).fold(0.0, f64::max)
     }
@@ -81,7 +83,7 @@ fn generated_latency() -> Recording {
     Recording { columns: vec![column("gauge request.latency")], rows, next: 0, times: 1 }
 }
 
-/// A column's header: kind, name, and an attribute where there is one.
+/// Parses a column header: the kind, the name and an optional attribute.
 fn column(header: &str) -> Sample {
     let mut words = header.split(' ');
     let kind = match words.next() {
@@ -168,7 +170,8 @@ fn genesis(policies: Vec<Policy>) -> Genesis {
     }
 }
 
-/// The policies of `examples/policies/airflow.toml`, one that gives slots back, and detectors over what is completed.
+/// Returns a genesis with the policies of `examples/policies/airflow.toml`, a policy that releases slots, and
+/// detectors on finished tasks.
 fn airflow() -> Genesis {
     let scheduled =
         || indicator("airflow.pool.scheduled_slots", Some(("pool_name", "extract_pool")), Statistic::Last);
@@ -201,7 +204,7 @@ fn airflow() -> Genesis {
     ])
 }
 
-/// Every detector that learns what is usual, two of which act.
+/// Returns a genesis with every detector that learns a baseline. Two of the policies have an action.
 fn latency() -> Genesis {
     let detector = |name, detection, change| {
         let latency = indicator("request.latency", None, Statistic::Last);

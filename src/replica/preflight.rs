@@ -1,9 +1,10 @@
-//! Finds the reasons for which a replica would refuse to start, without changing or locking anything.
+//! Finds the errors that would prevent a replica from starting, without changing or locking anything.
 
 use crate::{Participation, ReplicaError, StoreStartError, first_start};
 use quorate_config::ReplicaConfig;
 
-/// Returns the errors that a start would meet in the root, genesis, key and database URL, and for a missing journal.
+/// Returns the errors that startup would report for the root, genesis, key, database URL or a missing
+/// journal.
 #[must_use]
 pub fn preflight(config: &ReplicaConfig) -> Vec<ReplicaError> {
     let files = Participation::read(config).and_then(|participation| match participation {

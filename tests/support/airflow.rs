@@ -1,8 +1,9 @@
-//! An HTTP server that answers as a real Airflow did, from the answers in `tests/data/airflow-answers.jsonl.gz`.
+//! A mock Airflow HTTP server that replays the responses of a real Airflow, recorded in
+//! `tests/data/airflow-answers.jsonl.gz`.
 //!
-//! It is not Airflow: it knows two pools, one DAG and its failed tasks, and keeps what is changed. Invariant: every
-//! body that it sends was recorded, with at most the changed field replaced, and it enforces the traps that were
-//! recorded: tokens, the fields that a pool's PATCH needs, `dry_run`, ids that are there already.
+//! It models only two pools, one DAG and that DAG's failed tasks, and it stores changes to them. Invariant:
+//! every body that it sends was recorded, with at most the changed field replaced. It also reproduces the
+//! recorded API pitfalls: tokens, the fields that a pool's PATCH requires, `dry_run`, and duplicate IDs.
 
 use std::{
     collections::BTreeMap,
@@ -19,44 +20,45 @@ use axum::{
 };
 use serde_json::{Value, json};
 
-/// The user that may log in, and the password.
+/// The user name that may log in, with [`PASSWORD`].
 pub(crate) const USER: &str = "admin";
 pub(crate) const PASSWORD: &str = "(password)";
 
-/// What the server is asked to be, and what was asked of it.
+/// The mock server's configurable state and its request log.
 #[derive(Debug)]
 pub(crate) struct Engine {
-    /// The token that it takes; a login gives it.
+    /// The token that the server accepts and that a login returns.
     pub(crate) token: String,
-    /// What it says to another token: a recorded exchange's name.
+    /// The name of the recorded response that is sent for any other token.
     pub(crate) other_token: &'static str,
     pub(crate) slots: BTreeMap<&'static str, i64>,
     pub(crate) include_deferred: bool,
     pub(crate) is_paused: bool,
     pub(crate) version: &'static str,
-    /// `fetch` is a mapped task that failed at index 3, and at index 1 before.
+    /// Whether `fetch` is a mapped task that failed at index 3, and earlier at index 1.
     pub(crate) is_mapped: bool,
-    /// Clears every failed index of a task of which one is named beside other tasks, as before 3.2.
+    /// Whether to clear every failed index of a mapped task when a request lists one of its indexes together
+    /// with other tasks, as Airflow did before 3.2.
     pub(crate) clears_other_indexes: bool,
-    /// DAG runs whose task `fetch` failed, so that `store` waits for it.
+    /// The DAG runs whose task `fetch` failed, which blocks the downstream task `store`.
     pub(crate) failed: Vec<&'static str>,
-    /// DAG runs in which a task `older` failed long before.
+    /// The DAG runs in which the task `older` failed long ago.
     pub(crate) older: Vec<&'static str>,
     pub(crate) runs: Vec<String>,
-    /// Every request as `METHOD /path?query body`, without logins.
+    /// Every request except logins, formatted as `METHOD /path?query body`.
     pub(crate) asked: Vec<String>,
     pub(crate) logins: usize,
-    /// Answers 500 to clearing tasks of this run, and leaves them as they are.
+    /// A run for which clearing tasks returns 500 and has no effect.
     pub(crate) refuses_run: Option<&'static str>,
-    /// Clears the tasks of this run and answers 504 all the same.
+    /// A run for which clearing tasks succeeds but returns 504.
     pub(crate) loses_answer_of: Option<&'static str>,
-    /// Answers this status to whatever would change it.
+    /// If set, the status returned for every request that would change state.
     pub(crate) refuses_changes: Option<StatusCode>,
-    /// Answers nothing but this status from now on.
+    /// If set, the status returned for every request.
     pub(crate) broken: Option<StatusCode>,
 }
 
-/// A running server; it ends with the runtime.
+/// A running mock server. It stops when the runtime shuts down.
 #[derive(Clone, Debug)]
 pub(crate) struct RecordedAirflow {
     pub(crate) url: String,
@@ -65,7 +67,8 @@ pub(crate) struct RecordedAirflow {
 }
 
 impl RecordedAirflow {
-    /// Starts with the pool `extract_pool` of 3 slots, and the DAG `flaky_ingest` running with two failed runs.
+    /// Starts a server with the pool `extract_pool` (3 slots) and the unpaused DAG `flaky_ingest`, which has
+    /// two failed runs.
     pub(crate) async fn start() -> Self {
         let engine = Engine {
             token: "token-1".to_owned(),
@@ -103,12 +106,12 @@ impl RecordedAirflow {
         server
     }
 
-    /// What it is and was asked, to look at or to change.
+    /// Locks the server's state so that a test can inspect or change it.
     pub(crate) fn engine(&self) -> MutexGuard<'_, Engine> {
         self.engine.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The requests since the last look.
+    /// Returns the requests received since the last call.
     pub(crate) fn asked(&self) -> Vec<String> {
         std::mem::take(&mut self.engine().asked)
     }
@@ -124,7 +127,7 @@ impl RecordedAirflow {
         (*status, Json(body)).into_response()
     }
 
-    /// Notes a request; the refusal when it is not authenticated.
+    /// Logs a request. Returns an error response if it is not authenticated or a failure is configured.
     fn admit(&self, headers: &HeaderMap, request: String) -> Option<Response> {
         let mut engine = self.engine();
         let changes = !request.starts_with("GET");
@@ -146,13 +149,13 @@ impl RecordedAirflow {
     }
 }
 
-/// The recorded exchanges by name.
+/// Loads the recorded responses, keyed by name.
 fn recorded_answers() -> BTreeMap<String, (StatusCode, Value)> {
     let packed = include_bytes!("../data/airflow-answers.jsonl.gz");
     let mut text = String::new();
     flate2::read::GzDecoder::new(packed.as_slice()).read_to_string(&mut text).expect("it is gzip");
     let exchanges = text.lines().map(|line| serde_json::from_str::<Value>(line).expect("it is JSON"));
-    // The first line says where the others come from.
+    // The first line describes the origin of the recording.
     let answers = exchanges.skip(1).map(|exchange| {
         let status = exchange["status"].as_u64().and_then(|status| u16::try_from(status).ok());
         let status = StatusCode::from_u16(status.expect("it is a number")).expect("it is a status");
@@ -282,7 +285,7 @@ async fn new_run(
     if server.engine().runs.contains(&run) {
         return server.answer("run_again");
     }
-    // What the run does to the engine: it gives the pool the slots of its configuration.
+    // Simulate the run's effect: it sets the pool's slots to the value in the run's configuration.
     if let Some(slots) = body["conf"]["slots"].as_i64() {
         server.engine().slots.insert("extract_pool", slots);
     }
@@ -307,7 +310,7 @@ async fn tasks(
     let engine = server.engine();
     let (failed, older, is_mapped) = (engine.failed.clone(), engine.older.clone(), engine.is_mapped);
     drop(engine);
-    // Times of one form are in the order of their texts.
+    // Timestamps in the same format sort correctly as strings.
     let is_in = |task: &Value| {
         let ended = task["end_date"].as_str().unwrap_or_default();
         let runs = if task["task_id"] == "older" { &older } else { &failed };
@@ -353,7 +356,7 @@ async fn clear(
     if !["manual__one", "manual__two"].contains(&run) {
         return server.answer("clear_run_missing");
     }
-    // A run without named tasks is cleared of all its failures.
+    // If the request lists no tasks, all failed tasks of the run are cleared.
     let has = |task: Value| body["task_ids"].as_array().is_none_or(|tasks| tasks.contains(&task));
     let with_downstream = body["include_downstream"] == json!(true);
     let mut engine = server.engine();
@@ -372,7 +375,7 @@ async fn clear(
     .filter_map(|(task, is_cleared)| is_cleared.then_some(task))
     .collect();
     let clears = |name: &str| cleared.iter().any(|(task, ..)| *task == name);
-    // `dry_run` is true unless the request says otherwise.
+    // `dry_run` defaults to true.
     let is_dry = body["dry_run"] != json!(false);
     if !is_dry && engine.refuses_run == Some(run) {
         return (StatusCode::INTERNAL_SERVER_ERROR, "the database is away").into_response();

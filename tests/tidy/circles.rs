@@ -1,7 +1,7 @@
-//! Circles of imports: files of which none can be understood or changed without all the others.
+//! Detects import cycles: sets of files in which no file can be understood or changed without all the others.
 //!
-//! What a module hands on from a module inside it counts as that one's. Invariant: a module that only declares others and
-//! hands on what they have is in no circle.
+//! An item that a module re-exports from a submodule is attributed to the submodule. Invariant: a module that
+//! only declares submodules and re-exports their items is never part of a cycle.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,10 +22,11 @@ const WITHOUT_CIRCLES: [&str; 8] = [
     "src/knowledge/",
 ];
 
-/// The paths that each module names, by its place: `src/cli/cluster` is `src/cli/cluster.rs` or `src/cli/cluster/mod.rs`.
+/// The paths that each module refers to, keyed by the module's location. The key `src/cli/cluster` means
+/// `src/cli/cluster.rs` or `src/cli/cluster/mod.rs`.
 type Named = BTreeMap<String, Vec<Vec<String>>>;
 
-/// All breaches in these files, each a path and its text.
+/// Returns a violation for each module in an import cycle. `files` holds the path and text of each file.
 pub(crate) fn check_circles(files: &[(String, String)]) -> Vec<Breach> {
     let (mut named, mut imports) = (Named::new(), Named::new());
     for (path, text) in files {
@@ -67,7 +68,8 @@ pub(crate) fn check_circles(files: &[(String, String)]) -> Vec<Breach> {
     needs.iter().map(told).collect()
 }
 
-/// Where that stands what a module names by this path; `None` when it is of another crate or of the module itself.
+/// Returns the module that defines the item that module `place` refers to by `path`. An item from another
+/// crate, or from the module itself, resolves to `place` or `None`.
 fn home(named: &Named, place: &str, path: &[String]) -> Option<String> {
     let (mut home, mut rest) = (place.to_owned(), path);
     while let Some((first, after)) = rest.split_first() {

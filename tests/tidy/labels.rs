@@ -1,12 +1,13 @@
-//! The labels of numbered rules: each is defined once, and named where its rule is kept. What a rule says is not its business.
+//! Checks the labels of numbered rules: each label is defined once, and is cited where its rule is enforced.
+//! The content of a rule is not checked.
 //!
-//! Invariant: a search for a label finds its rule and the code or the test that keeps it.
+//! Invariant: a search for a label finds its rule and the code or test that enforces it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::rules::Breach;
 
-/// All breaches in these files, each a path and its text.
+/// Returns all label violations. `files` holds the path and text of each file.
 pub(crate) fn check_labels(files: &[(String, String)]) -> Vec<Breach> {
     let mut breaches = Vec::new();
     let mut breach = |path: &str, line: usize, rule: String| breaches.push(Breach::new(path, line, rule));
@@ -52,14 +53,14 @@ fn lines(files: &[(String, String)]) -> impl Iterator<Item = (&str, usize, &str)
     )
 }
 
-/// The label of the rule that begins in this line of a module's documentation.
+/// Returns the label of the rule that starts on this line of module documentation.
 fn definition(line: &str) -> Option<&str> {
     let (label, _) = line.strip_prefix("//! - **")?.split_once("** ")?;
     labels(label).next().filter(|found| *found == label)
 }
 
-/// The labels in a text: `HS-P5`, `PLAN-12`, and the `I7` of the checker, whose output names them so. The a, b or c of a
-/// part is not of the label.
+/// Returns the labels in a text, such as `HS-P5`, `PLAN-12`, or `I7`, which is the form used in the plan
+/// checker's output. A suffix such as a, b or c refers to a part of a rule and is not part of the label.
 fn labels(text: &str) -> impl Iterator<Item = &str> {
     let words = text.split(|c: char| !c.is_alphanumeric() && c != '-' && c != '_');
     words.map(|word| word.trim_end_matches(|c: char| c.is_ascii_lowercase())).filter(|word| is_label(word))

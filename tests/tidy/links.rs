@@ -1,12 +1,13 @@
-//! Links between the pages: each leads to a file that is there, and to a heading in it.
+//! Checks links between Markdown pages: each must point to an existing file and, if it has an anchor, to a
+//! heading in that file.
 //!
-//! Links to other places are not followed. Invariant: headings have the names that GitHub gives them.
+//! External links are not followed. Invariant: heading anchors are computed as on GitHub.
 
 use std::path::{Component, Path, PathBuf};
 
 use super::rules::Breach;
 
-/// All links that lead nowhere, in these files below the root.
+/// Returns a violation for each broken link in `files`, whose paths are relative to `root`.
 pub(crate) fn check_links(root: &Path, files: &[(String, String)]) -> Vec<Breach> {
     let pages = files.iter().filter(|(path, _)| path.ends_with(".md"));
     let broken = |(page, text): &(String, String)| -> Vec<Breach> {
@@ -36,7 +37,7 @@ fn leads_nowhere(root: &Path, files: &[(String, String)], page: &str, link: &str
     }
 }
 
-/// The path from the root of what a page names from its own folder.
+/// Resolves `file` relative to the directory of `page`, and returns its path from the repository root.
 fn beside(page: &str, file: &str) -> PathBuf {
     let folder = Path::new(page).parent().unwrap_or(Path::new(""));
     let mut path = PathBuf::new();

@@ -1,8 +1,7 @@
-//! The project's own rules, checked on the text of its files: import cycles, log targets, where I/O
-//! is allowed, where quorum arithmetic lives, who names the numbered rules, where links lead, and what may not stand in a file at all.
+//! Checks project-specific rules on the text of the repository: import cycles, log targets, where I/O is
+//! allowed, where quorum arithmetic is allowed, citations of numbered rules, links, and forbidden phrases.
 //!
-//! It is not a linter of style: the compiler, clippy and rustfmt have that. Invariant: every rule has a test
-//! that breaks it.
+//! Style is left to the compiler, clippy and rustfmt. Invariant: every rule has a test that violates it.
 
 mod circles;
 mod labels;
@@ -38,7 +37,8 @@ fn the_tree_keeps_its_rules() {
     assert!(breaches.is_empty(), "{} breaches:\n{}", breaches.len(), breaches.join("\n"));
 }
 
-/// The database remembers a migration by its number: of two with one number it refuses the second.
+/// Checks that migration numbers are unique. The database tracks migrations by number and rejects a second
+/// one with the same number.
 #[test]
 fn no_two_migrations_have_one_number() {
     let files = tree();
@@ -49,7 +49,8 @@ fn no_two_migrations_have_one_number() {
     assert!(!numbers.is_empty() && numbers.windows(2).all(|pair| pair[0] != pair[1]), "{numbers:?}");
 }
 
-/// The programs of rules 1 go on with a database that has them: they insert rows without what was added, and read what they know.
+/// Checks that the additional migrations are backward compatible. Binaries for rules 1 must keep working on a
+/// migrated database: they insert rows without the added columns and read only the original ones.
 #[test]
 fn additions_to_the_tables_only_add() {
     let adds = |statement: &str| {
@@ -57,7 +58,8 @@ fn additions_to_the_tables_only_add() {
         let is_new = ["CREATE TABLE ", "CREATE INDEX ", "CREATE VIEW ", "CREATE FUNCTION ", "COMMENT ON "];
         let adds_column = words.starts_with("ALTER TABLE ") && words.matches(" ADD COLUMN ").count() == 1;
         let is_optional = !words.contains(" NOT NULL") || words.contains(" DEFAULT ");
-        // Postgres replaces a view only by one with the same columns, and how a column is stored shows in no query.
+        // Postgres only replaces a view with one that has the same columns, and a column's storage mode does
+        // not affect query results.
         let keeps_columns = words.starts_with("CREATE OR REPLACE VIEW ")
             || (words.starts_with("ALTER TABLE ")
                 && words.split(',').all(|part| part.ends_with(" SET STORAGE MAIN")));
@@ -78,7 +80,8 @@ fn additions_to_the_tables_only_add() {
     }
 }
 
-/// The table of faults names tests as `file::test`: the file or folder they are in, and the function.
+/// Checks that the tests listed in the fault table exist. Each is written as `file::test`: its file or
+/// directory, and the function name.
 #[test]
 fn every_test_that_a_fault_is_said_to_have_exists() {
     let files = tree();
@@ -96,7 +99,7 @@ fn every_test_that_a_fault_is_said_to_have_exists() {
     assert!(missing.is_empty(), "these tests do not exist: {missing:#?}");
 }
 
-/// A planted bug that no longer fits the code plants nothing.
+/// Checks that every mutant patch still applies, because a stale patch injects no bug.
 #[test]
 fn every_planted_bug_still_applies() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -115,7 +118,7 @@ fn every_planted_bug_still_applies() {
     assert!(failing.is_empty(), "these no longer apply: {failing:#?}");
 }
 
-/// Every text file of the project with its path from the root.
+/// Returns the path, relative to the repository root, and the content of every text file in the project.
 fn tree() -> Vec<(String, String)> {
     const FOLDERS: &[&str] = &["src", "tests", "benches", "examples", "scripts", "docs", "migrations"];
     const FILES: &[&str] =
@@ -149,7 +152,7 @@ fn collect(root: &Path, folder: &Path, found: &mut Vec<(String, String)>) {
         let name = path.strip_prefix(root).expect("it lies below the root").to_string_lossy();
         match fs::read_to_string(&path) {
             Ok(text) if KINDS.contains(&kind) => found.push((name.into_owned(), text)),
-            // Recordings and pictures are not text and no concern of these rules.
+            // These rules do not apply to binary files such as recordings and images.
             Ok(_) | Err(_) => {}
         }
     }

@@ -1,6 +1,8 @@
-//! The list of all words that people see: every command's help, and every text in the source that has more than a word.
+//! Maintains the list of all user-facing text: every command's help, and every string literal in the source
+//! that has more than one word.
 //!
-//! It is for reading: who changes a message sees it among its neighbours. Invariant: the committed list is the present one.
+//! The list is for review, so that a changed message can be read next to related ones. Invariant: the
+//! committed list is up to date.
 
 use std::{collections::BTreeSet, fmt::Write as _, fs, path::Path, process::Command};
 
@@ -9,14 +11,14 @@ use super::{
     tree,
 };
 
-/// `just references` writes it anew.
+/// The path of the committed list. `just references` regenerates it.
 const FILE: &str = "tests/data/messages.txt";
 
-/// Before texts that only developers see.
+/// The code that precedes string literals that only developers see.
 const FOR_DEVELOPERS: [&str; 7] =
     [".expect(", "panic!(", "unreachable!(", "reason = ", "describe(", "env!(", "env::var_os("];
 
-/// Statements for Postgres begin so.
+/// The prefixes that identify SQL statements.
 const STATEMENTS: [&str; 9] =
     ["SELECT ", "INSERT ", "UPDATE ", "DELETE ", "CREATE ", "DROP ", "ALTER ", "SET ", "RESET "];
 
@@ -47,7 +49,7 @@ fn is_product(path: &str) -> bool {
     path.starts_with("src/") && path.ends_with(".rs") && !helpers.iter().any(|name| path.ends_with(name))
 }
 
-/// The help of a command and of all below it.
+/// Appends the help of a command and all its subcommands to `list`.
 fn help_of(command: &[&str], list: &mut String) {
     let mut program = Command::new(env!("CARGO_BIN_EXE_quorate"));
     let help = program.env_clear().args(command).arg("--help").output().expect("the program starts");
@@ -70,7 +72,7 @@ fn help_of(command: &[&str], list: &mut String) {
     }
 }
 
-/// The texts of more than a word, each once, in order.
+/// Returns the string literals that have more than one word, in order and without duplicates.
 fn messages(source: &str) -> Vec<String> {
     let (mut before, mut seen, mut found) = ("", BTreeSet::new(), Vec::new());
     for piece in pieces(source) {
@@ -95,7 +97,7 @@ fn messages(source: &str) -> Vec<String> {
     found
 }
 
-/// A literal as it reads: without its quotes, and without the breaks that only the source has.
+/// Returns the content of a string literal, without its quotes and line continuations.
 fn plain(literal: &str) -> String {
     let inner = literal.trim_start_matches(['r', '#']).trim_end_matches('#');
     let inner = inner.strip_prefix('"').and_then(|inner| inner.strip_suffix('"')).unwrap_or(inner);

@@ -1,12 +1,12 @@
-//! The rules and their tables. They look at one file's text at a time; reading the tree is not theirs.
+//! The per-file rules and their tables. Each rule checks the text of one file, which the caller has read.
 //!
-//! Invariant: a file or folder that may touch the world is listed here by name, or it may not.
+//! Invariant: a file or directory may perform I/O only if it is listed here.
 
 use std::fmt;
 
 use super::source::{paths, without_comments_and_strings, without_tests};
 
-/// Files and folders that may touch the world: the clock, files, sockets, threads, the environment.
+/// The files and directories that may perform I/O: use the clock, files, sockets, threads or the environment.
 pub(crate) const IO: &[&str] = &[
     "src/main.rs",
     "src/agent/",
@@ -27,7 +27,7 @@ pub(crate) const IO: &[&str] = &[
     "tests/sim/src/main.rs",
 ];
 
-/// What only those may name.
+/// The standard library paths that only the files in [`IO`] may use.
 const WORLD: &[&[&str]] = &[
     &["std", "env"],
     &["std", "fs"],
@@ -40,11 +40,11 @@ const WORLD: &[&[&str]] = &[
     &["std", "collections", "HashSet"],
 ];
 
-/// The one file that computes fault bounds and quorums.
+/// The only file that may compute fault bounds and quorum sizes.
 const QUORUM_ARITHMETIC: &str = "src/types/quorum.rs";
 
-/// Words that mark unfinished work or tell how the text came to be. They are written in two parts so that
-/// this file keeps its own rule.
+/// Phrases that mark unfinished work or describe how the text was produced. Each is split in two so that this
+/// file passes its own check.
 const UNWANTED: &[&str] = &[
     concat!("todo", "!"),
     concat!("unimplemented", "!"),
@@ -61,7 +61,7 @@ const UNWANTED: &[&str] = &[
 
 const MAIN_LINES: usize = 60;
 
-/// One rule broken in one place.
+/// A violation of one rule at one line of a file.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Breach {
     path: String,
@@ -81,7 +81,7 @@ impl fmt::Display for Breach {
     }
 }
 
-/// All breaches of one file.
+/// Returns all violations in one file.
 pub(crate) fn check(path: &str, text: &str) -> Vec<Breach> {
     let mut breaches = Vec::new();
     let mut breach = |line: usize, rule: String| breaches.push(Breach::new(path, line, rule));
@@ -117,7 +117,8 @@ pub(crate) fn check(path: &str, text: &str) -> Vec<Breach> {
     breaches
 }
 
-/// Whether the word stands in the line by itself: `mktemp` templates do not mark unfinished work.
+/// Returns whether `word` appears in `line` as a whole word. This keeps `mktemp` templates from counting as
+/// unfinished work.
 fn stands_in(line: &str, word: &str) -> bool {
     line.match_indices(word).any(|(at, _)| {
         let after = &line[at + word.len()..];
@@ -168,7 +169,8 @@ fn logs_without_target(code: &str) -> Vec<usize> {
     lines
 }
 
-/// `f + 1`, `2 * f + 1`, `(n - 1) / 3` and their kin, in any spacing.
+/// Returns whether the line contains `f + 1`, `2 * f + 1`, `(n - 1) / 3` or a similar expression, with any
+/// spacing.
 fn is_quorum_arithmetic(line: &str) -> bool {
     let dense: String = line.chars().filter(|c| !c.is_whitespace()).collect();
     let ends_in_name = |text: &str, name: &str| {

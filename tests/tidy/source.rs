@@ -1,19 +1,20 @@
-//! Reading Rust source as text: what of it is code, what of that is shipped, and which paths it names.
+//! Scans Rust source as text, to separate code from comments and literals, strip tests, and list the paths
+//! that the code uses.
 //!
-//! It is not a parser: it knows comments, literals and paths, and nothing of items or types. Invariant: line
-//! numbers survive every step.
+//! It is not a parser: it recognises comments, literals and paths, but not items or types. Invariant: every
+//! step preserves line numbers.
 
-/// A piece of source, as it is written.
+/// A verbatim span of source text.
 pub(crate) enum Piece<'a> {
-    /// What is neither of the others.
+    /// Code outside comments, string literals and character literals.
     Code(&'a str),
-    /// A string with its quotes.
+    /// A string literal, including its quotes.
     Text(&'a str),
-    /// A comment or a character.
+    /// A comment or a character literal.
     Other(&'a str),
 }
 
-/// The pieces of a source, in order.
+/// Splits source text into code, string literals, and comments or character literals, in order.
 pub(crate) fn pieces(text: &str) -> Vec<Piece<'_>> {
     let mut pieces = Vec::new();
     let (mut from, mut at) = (0, 0);
@@ -42,7 +43,7 @@ pub(crate) fn pieces(text: &str) -> Vec<Piece<'_>> {
     pieces
 }
 
-/// The same text with comments and literals blanked.
+/// Returns `text` with comments and literals replaced by spaces.
 pub(crate) fn without_comments_and_strings(text: &str) -> String {
     let blank = |piece: &str| piece.chars().map(|c| if c == '\n' { '\n' } else { ' ' }).collect();
     let shown = |piece: Piece<'_>| match piece {
@@ -64,7 +65,7 @@ fn string_length(text: &str) -> usize {
     text.len()
 }
 
-/// The length of the raw string that begins here, or 0 when none does.
+/// Returns the length of the raw string at the start of `text`, or 0 if there is none.
 fn raw_string_length(text: &str) -> usize {
     let hashes = text[1..].chars().take_while(|c| *c == '#').count();
     if !text[1 + hashes..].starts_with('"') {
@@ -75,7 +76,7 @@ fn raw_string_length(text: &str) -> usize {
     text[body..].find(&close).map_or(text.len(), |end| body + end + close.len())
 }
 
-/// The length of the character literal that begins here, or 0 when it is a lifetime.
+/// Returns the length of the character literal at the start of `text`, or 0 if it is a lifetime.
 fn character_length(text: &str) -> usize {
     let mut inside = text[1..].chars();
     match inside.next() {
@@ -85,9 +86,11 @@ fn character_length(text: &str) -> usize {
     }
 }
 
-/// What is compiled into the product: a file of tests has nothing of it, and inline tests come last.
+/// Returns the non-test part of `code`: nothing for a test file, and otherwise everything before the inline
+/// test module, which comes last.
 pub(crate) fn without_tests<'a>(path: &str, code: &'a str) -> &'a str {
-    // The simulator, the fuzz targets and the adversaries are packages, and keep the rules for code outside their own tests.
+    // The simulator, the fuzz targets and the adversaries are packages, so the rules apply to their non-test
+    // code.
     let path = path.strip_prefix("tests/").filter(|below| below.contains("/src/")).unwrap_or(path);
     if path.ends_with("/tests.rs") || path.contains("/tests/") || path.starts_with("tests/") {
         return "";
@@ -95,8 +98,8 @@ pub(crate) fn without_tests<'a>(path: &str, code: &'a str) -> &'a str {
     code.find("#[cfg(test)]\nmod tests {").map_or(code, |at| &code[..at])
 }
 
-/// Every path in the code with its line, groups in braces written out: `use a::{b, c::d}` names two. A
-/// renaming in a group names `as` and the new name too, which no rule looks for.
+/// Returns every path in the code with its line number. Brace groups are expanded, so `use a::{b, c::d}`
+/// yields two paths. A rename in a group also yields `as` and the new name, which no rule matches.
 pub(crate) fn paths(code: &str) -> Vec<(usize, Vec<String>)> {
     let mut found = Vec::new();
     let (mut at, mut line) = (0, 1);
@@ -117,7 +120,7 @@ fn begins_name(c: char) -> bool {
     c.is_alphabetic() || c == '_'
 }
 
-/// Reads one path with its groups and returns what follows it.
+/// Parses one path, including its brace groups, and returns the remaining code.
 fn path_tree<'a>(code: &'a str, prefix: &mut Vec<String>, found: &mut Vec<Vec<String>>) -> &'a str {
     let end = code.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(code.len());
     prefix.push(code[..end].to_owned());

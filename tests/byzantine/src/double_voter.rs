@@ -1,7 +1,8 @@
-//! The double voter: it votes as the protocol says, and a moment later for another block in the same view.
+//! The double voter: an adversary that votes according to the protocol, and then votes for a different block
+//! in the same view.
 //!
-//! Else it is honest, but for having seen no sample. Invariant: both votes carry its valid signature, so either of them
-//! alone could be an honest replica's.
+//! It is otherwise honest, except that it reports no samples. Invariant: both votes carry its valid
+//! signature, so either vote alone could come from an honest replica.
 
 use crate::member::{Member, Moment, ordered};
 use quorate_config::ReplicaConfig;
@@ -17,7 +18,7 @@ use quorate_replica::Membership;
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{Digest, ReplicaIndex, SecretKey, StatementKind, statement_bytes};
 
-/// Votes twice until it is asked to end.
+/// Votes twice in each view until shutdown is requested.
 pub(crate) async fn run(config: &ReplicaConfig, membership: Membership) -> anyhow::Result<()> {
     let (me, key) = (membership.me, membership.key.clone());
     let mut member = Member::join(config, membership).await?;
@@ -25,7 +26,7 @@ pub(crate) async fn run(config: &ReplicaConfig, membership: Membership) -> anyho
         match member.next().await {
             Moment::Moved => {}
             Moment::Committed(block) => vote_again(&member, &block, me, &key)?,
-            // It serves no door, so it has missed all of it.
+            // This adversary runs no ingest endpoint, so it reports that it missed all samples.
             Moment::Window(window) => {
                 member.cycle.report(window, WindowSummary::default(), &Unseen::of_any(), wall_clock());
             }
@@ -49,7 +50,7 @@ pub(crate) async fn run(config: &ReplicaConfig, membership: Membership) -> anyho
     }
 }
 
-/// Tells all peers that it voted for something else than this block in its view.
+/// Broadcasts a second vote in this block's view, for a different block.
 fn vote_again(member: &Member, block: &Block, me: ReplicaIndex, key: &SecretKey) -> anyhow::Result<()> {
     let (view, height, other) = (block.view(), block.height(), Digest::of(block.id().as_bytes()));
     let domain = member.cycle.state().committee().consensus_domain();

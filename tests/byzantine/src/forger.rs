@@ -1,8 +1,9 @@
-//! The forger: it reports a backlog that nobody posted, and in every control cycle it endorses a plan for every
-//! pool that gives it all the slots it may ever have, whatever the cycle says.
+//! The forger: an adversary that reports a backlog that no source sent. In every control cycle it also
+//! endorses, for every pool, a plan that sets the maximum number of slots, regardless of what the cycle
+//! decided.
 //!
-//! It takes part in consensus honestly. Invariant: what it signs is well-formed; only that no honest replica
-//! derives the same gives it away.
+//! It takes part in consensus honestly. Invariant: everything that it signs is well-formed, so it can be
+//! detected only because no honest replica derives the same values.
 
 use crate::member::{Member, Moment, ordered};
 use quorate_config::ReplicaConfig;
@@ -19,14 +20,15 @@ use quorate_replica::Membership;
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{Quantity, ReplicaIndex, SecretKey, SourceId};
 
-/// Far above any threshold.
+/// The backlog that the forger reports, which is far above any threshold.
 const FORGED_BACKLOG: i64 = 1_000_000;
 
-/// Forges until it is asked to end.
+/// Forges reports and endorsements until shutdown is requested.
 pub(crate) async fn run(config: &ReplicaConfig, membership: Membership) -> anyhow::Result<()> {
     let (me, key) = (membership.me, membership.key.clone());
     let mut member = Member::join(config, membership).await?;
-    // Its own cycle would count an honest signature, and certify with it.
+    // Otherwise the local cycle would count an honest signature from this replica and use it in a
+    // certificate.
     member.cycle.withhold(Withheld::Plans);
     loop {
         match member.next().await {
@@ -41,7 +43,8 @@ pub(crate) async fn run(config: &ReplicaConfig, membership: Membership) -> anyho
         while let Some(output) = member.cycle.poll_output() {
             match output {
                 Output::Seal(seal) => notes.push(borsh::to_vec(&seal)?),
-                // Honest about heads, so that nothing but its plans and samples tells it apart.
+                // Endorse heads honestly, so that only plans and samples differ from those of an honest
+                // replica.
                 Output::Endorse(endorsement) if endorsement.subject.kind == SubjectKind::Head => {
                     then.push(endorsement);
                 }
@@ -59,7 +62,7 @@ pub(crate) async fn run(config: &ReplicaConfig, membership: Membership) -> anyho
     }
 }
 
-/// A backlog in every series that a policy looks at.
+/// Returns a summary with a forged backlog in every series that a policy selects.
 fn forged_summary(policies: &[Policy]) -> WindowSummary {
     let backlog = Quantity::from_i64(FORGED_BACKLOG);
     let level = SeriesSummary::Level { last: backlog, min: backlog, max: backlog, sum: backlog, samples: 1 };
@@ -77,7 +80,7 @@ fn forged_summary(policies: &[Policy]) -> WindowSummary {
     WindowSummary { series: series.collect() }
 }
 
-/// Endorsements of plans that fill every pool, in place of the plans that were derived.
+/// Returns endorsements of plans that set every pool to its maximum, instead of the derived plans.
 fn forged_endorsements(
     member: &Member,
     decided: &Decided,
@@ -103,7 +106,7 @@ fn forged_endorsements(
                     forged.desired = DesiredState::Slots { slots };
                     forged.to_bytes()
                 }
-                // Nobody ever reads the bytes of a plan that is not certified: any will do.
+                // The bytes of an uncertified plan are never read, so any content works.
                 None => format!("{target}: {slots} slots").into_bytes(),
             };
             let subject = Subject {

@@ -1,7 +1,8 @@
-//! The listener: a recording seat. It votes as the protocol says and writes down every frame that its links bring,
-//! as whoever looks for contradictions wants to see them: signed, and proposals whole.
+//! The listener: a replica that records its traffic. It votes according to the protocol and writes every
+//! frame that it receives to a file, in the form needed to search for contradictions: with signatures, and
+//! with complete proposals.
 //!
-//! It reports nothing and endorses nothing. Invariant: a frame stands in the file before it is acted upon.
+//! It sends no reports and no endorsements. Invariant: a frame is written to the file before it is processed.
 
 use std::{
     fs::File,
@@ -28,10 +29,10 @@ use quorate_runtime::{clock::wall_clock, http::server, lifecycle::asked_to_end};
 use quorate_types::Millis;
 use tokio::time::{Instant, MissedTickBehavior};
 
-/// How often links are looked at and the file is written out.
+/// The interval at which link status is polled and the file is flushed.
 const HOUSEKEEPING: Duration = Duration::from_millis(100);
 
-/// Listens until it is asked to end.
+/// Records frames until shutdown is requested.
 pub(crate) async fn run(config: &ReplicaConfig, membership: Membership, file: &Path) -> anyhow::Result<()> {
     let (links, mut inbox) = Links::start(LinksConfig {
         past: Past::default(),
@@ -71,7 +72,7 @@ pub(crate) async fn run(config: &ReplicaConfig, membership: Membership, file: &P
         }
         inputs.extend(seat.write_down(clock(), &mut wire)?);
         for input in inputs {
-            // What a peer says wrongly is written down; that is all there is to do about it.
+            // An invalid message from a peer has already been recorded, so the error is ignored.
             let _ = seat.core.handle(clock(), input);
         }
         seat.carry_out()?;
@@ -81,7 +82,7 @@ pub(crate) async fn run(config: &ReplicaConfig, membership: Membership, file: &P
     Ok(())
 }
 
-/// Consensus and its journal in a replica's place.
+/// The consensus core and journal of the replica that the listener replaces.
 struct Seat {
     core: Core,
     batches: Batches,
@@ -90,7 +91,7 @@ struct Seat {
 }
 
 impl Seat {
-    /// Goes on from what the replica's journal holds.
+    /// Opens the replica's journal and resumes from it.
     fn take(membership: Membership, links: LinkSender) -> anyhow::Result<Self> {
         let Membership { root, genesis, me, key, epochs } = membership;
         let identity = Identity { cluster: root.committee().cluster(), key: key.public().id() };
@@ -102,7 +103,7 @@ impl Seat {
             checkpoint_interval: genesis.parameters.checkpoint_interval,
         };
         let disk = FileDisk::open(&epochs.journal(root.committee().epoch()))?;
-        // Nobody attacks this journal.
+        // A fixed salt is enough, because this journal is never attacked.
         let salt = Salt::new([0; SALT_BYTES]);
         let journal = JournalConfig { identity, salt, segment_bytes: SEGMENT_BYTES };
         let (history, mut core, _) = History::open(disk, journal, consensus)?;
@@ -113,7 +114,8 @@ impl Seat {
         Ok(Self { core, batches: Batches::new(me, LEAST_NAMED_BYTES), history, links })
     }
 
-    /// Writes down the messages that are whole, and gives them. It waits for no batch: it asks the leader at once.
+    /// Records and returns the messages that are complete. Missing batches are requested from the leader
+    /// immediately, without waiting.
     fn write_down(&mut self, now: Millis, wire: &mut BufWriter<File>) -> anyhow::Result<Vec<Input>> {
         self.batches.handle_timer(self.batches.next_timeout().unwrap_or(now));
         let mut inputs = Vec::new();
@@ -135,7 +137,7 @@ impl Seat {
         Ok(inputs)
     }
 
-    /// Does what the core wants done, but what an application would do.
+    /// Processes the core's outputs, except those meant for the application.
     fn carry_out(&mut self) -> anyhow::Result<()> {
         while let Some(output) = self.core.poll_output() {
             let (to, message) = match output {
@@ -146,7 +148,7 @@ impl Seat {
                 }
                 Output::Send { to, message } => (Some(to), message),
                 Output::Broadcast(message) => (None, message),
-                // Others answer fetches, and nothing is folded here.
+                // Other replicas serve fetch requests, and the listener runs no state machine.
                 Output::Commit(_)
                 | Output::ServeFromJournal { .. }
                 | Output::ServeChunks { .. }
@@ -157,7 +159,7 @@ impl Seat {
             };
             let class = class(&message);
             let frame = borsh::to_vec(&Frame::Consensus(message))?.into();
-            // A link that is down is the links' business.
+            // The link layer handles links that are down.
             let _ = match to {
                 Some(peer) => self.links.send(peer, frame, class),
                 None => self.links.broadcast(&frame, class),
@@ -167,7 +169,7 @@ impl Seat {
     }
 }
 
-/// Peers whose links came up since the last look.
+/// Returns an input for each peer whose link came up since the last call.
 fn connected(status: &LinksStatus, seen: &mut Vec<u64>) -> Vec<Input> {
     seen.resize(status.peers.len(), 0);
     let new = status.peers.iter().zip(seen).filter_map(|(peer, seen)| {

@@ -1,8 +1,8 @@
-//! Adversaries as real processes on the real transport, for tests only: each takes a replica's place with its key
-//! and its configuration. One behaviour a file.
+//! Test-only adversaries that run as real processes on the real transport. Each replaces a replica and uses
+//! its key and configuration. Each behaviour has its own file.
 //!
-//! Nothing of this is in `quorate` itself. Invariant: an adversary breaks no cryptography: it signs with the key
-//! of the replica whose place it takes, and with no other.
+//! None of this code is part of `quorate` itself. Invariant: an adversary breaks no cryptography. It signs
+//! only with the key of the replica that it replaces.
 
 mod double_voter;
 mod forger;
@@ -15,16 +15,16 @@ use clap::Parser;
 use quorate_config::{ReplicaConfig, ReplicaFlags};
 use quorate_replica::Membership;
 
-/// Run an adversary in a replica's place
+/// Run an adversary instead of a replica
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// What it does
+    /// How the adversary behaves
     #[arg(value_enum)]
     behaviour: Behaviour,
-    /// The configuration of the replica whose place it takes
+    /// Configuration file of the replica to replace
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
-    /// Where a listener writes what it hears
+    /// File in which the listener records the frames that it receives
     #[arg(long, value_name = "FILE", required_if_eq("behaviour", "listener"))]
     wire: Option<PathBuf>,
 }
@@ -33,16 +33,16 @@ struct Arguments {
 enum Behaviour {
     /// Votes for a second block in each view
     DoubleVoter,
-    /// Reports samples that nobody posted, and endorses plans that nobody else derives
+    /// Reports samples that no source sent, and endorses plans that no other replica derives
     Forger,
-    /// Votes, and writes down every frame that arrives
+    /// Votes, and records every frame that arrives
     Listener,
 }
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let Arguments { behaviour, config, wire } = Arguments::parse();
-    // Its evidence is real and lasts, so nobody may put it in the place of a production replica by mistake.
+    // An adversary leaves real, permanent evidence, so it must never replace a production replica by mistake.
     anyhow::ensure!(
         config.canonicalize()?.ancestors().any(|folder| folder.join("dev.json").is_file()),
         "{}: adversaries run only in a cluster that `quorate dev` has founded",

@@ -1,7 +1,8 @@
-//! What an adversary keeps of an honest replica: consensus, its journal, its links, and the control cycle that
-//! shows it what the others derive. What goes out is the adversary's own business.
+//! The parts of an honest replica that an adversary reuses: consensus, the journal, the links, and the
+//! control cycle, which shows what the other replicas derive. Each adversary decides what to send.
 //!
-//! It serves no API and no door. Invariant: it votes as the protocol says, so it does not betray itself there.
+//! It serves no API and no ingest endpoint. Invariant: it votes according to the protocol, so its votes do
+//! not expose it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,10 +24,11 @@ use tokio::{
     time::{Interval, MissedTickBehavior},
 };
 
-/// How often an adversary looks at the clock: several times in the shortest window of a test.
+/// How often an adversary checks the clock. This is several times per window, even for the shortest window in
+/// the tests.
 const BEAT: Duration = Duration::from_millis(25);
 
-/// A member of the committee.
+/// An adversary's running state as a member of the committee.
 #[derive(Debug)]
 pub(crate) struct Member {
     pub(crate) cycle: Cycle,
@@ -39,21 +41,21 @@ pub(crate) struct Member {
     _links: Links,
 }
 
-/// What an adversary acts upon.
+/// An event that an adversary reacts to.
 #[derive(Debug)]
 pub(crate) enum Moment {
-    /// The cycle has moved: its outputs wait.
+    /// The control cycle has advanced and may have pending outputs.
     Moved,
-    /// The cycle has folded this block.
+    /// The control cycle has applied this block.
     Committed(Arc<Block>),
-    /// This window is over and wants a report.
+    /// This window has closed and needs a report.
     Window(WindowIndex),
-    /// It was asked to end, or consensus has.
+    /// Shutdown was requested, or consensus has stopped.
     Ended,
 }
 
 impl Member {
-    /// Takes the replica's place.
+    /// Joins the committee with the replica's key, journal and address.
     pub(crate) async fn join(config: &ReplicaConfig, membership: Membership) -> anyhow::Result<Self> {
         let Membership { root, genesis, me, key, .. } = membership;
         let committee = Arc::new(root.committee().clone());
@@ -64,7 +66,8 @@ impl Member {
             times: ViewTimes::default(),
             checkpoint_interval: genesis.parameters.checkpoint_interval,
         };
-        // The salt guards against what peers make a replica store; nobody attacks an adversary's journal.
+        // The salt protects against crafted data that peers make a replica store. An adversary's journal is
+        // never attacked, so a fixed salt is enough.
         let salt = Salt::new([0; SALT_BYTES]);
         let (opened, recovered) = task::open(core, &config.data_dir.join("journal"), salt)?;
         let (links, inbox) = Links::start(LinksConfig {
@@ -96,7 +99,7 @@ impl Member {
         for committed in blocks {
             cycle.commit(&committed.block);
         }
-        // What the replica did before is done.
+        // Discard the outputs of the replay, because the replica has already handled them.
         while cycle.poll_output().is_some() {}
         let next_window = WindowIndex::containing(wall_clock(), cycle.state().genesis().parameters.window);
         let mut beats = tokio::time::interval(BEAT);
@@ -105,7 +108,7 @@ impl Member {
         Ok(Self { cycle, requests, events, next_window, beats, end, links: links.sender(), _links: links })
     }
 
-    /// Waits for the next moment and lets the cycle take part in it.
+    /// Waits for the next event and passes it to the control cycle.
     pub(crate) async fn next(&mut self) -> Moment {
         tokio::select! {
             event = self.events.recv() => match event {
@@ -114,7 +117,7 @@ impl Member {
                     return Moment::Committed(committed.block);
                 }
                 Some(Event::Endorsement { from, endorsement }) => {
-                    // It raises no alarms about others.
+                    // An adversary raises no alarms about other replicas.
                     let _ = self.cycle.receive(from, endorsement);
                 }
                 Some(
@@ -124,7 +127,7 @@ impl Member {
                     | Event::Evidence(_),
                 ) => {}
                 Some(Event::Installed { snapshot, .. }) => {
-                    // It says of itself what it likes; a state that it cannot read changes nothing.
+                    // An adversary need not report its state correctly, so an unreadable snapshot is ignored.
                     let _ = self.cycle.install(&snapshot.to_bytes());
                 }
                 None => return Moment::Ended,
@@ -144,7 +147,7 @@ impl Member {
     }
 }
 
-/// A command as consensus orders it.
+/// Converts an encoded control command to a consensus command.
 pub(crate) fn ordered(command: EncodedCommand) -> anyhow::Result<Command> {
     Ok(Command::new(command.head, command.body)?)
 }

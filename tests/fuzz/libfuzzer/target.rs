@@ -1,6 +1,8 @@
-//! The one program for libFuzzer: it runs the target that `QUORATE_FUZZ_TARGET` names, so that a build serves all of
-//! them. What a target does is in `quorate-fuzz`, where the replay on the stable compiler calls the same functions.
-//! Invariant: an input that takes more memory than its target may is a finding like a panic.
+//! The single libFuzzer binary. It runs the target named by `QUORATE_FUZZ_TARGET`, so one build serves all
+//! targets. The targets are defined in `quorate-fuzz`, where the replay on stable Rust calls the same
+//! functions.
+//!
+//! Invariant: an input that exceeds its target's memory limit counts as a failure, like a panic.
 #![no_main]
 
 use std::sync::OnceLock;

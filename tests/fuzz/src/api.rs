@@ -1,7 +1,8 @@
-//! What clients ask of a replica's API: any method, path, query and body, over a feed with a plan and a head.
+//! Fuzzes a replica's API with arbitrary methods, paths, queries and bodies, against a feed with one plan and
+//! one head.
 //!
-//! No socket and no clock: a request that waits for news is left waiting. Invariant: every answer has a status that
-//! names no failure of the replica, and its body is JSON.
+//! It uses no socket and no clock, so a long-polling request is left pending. Invariant: no response has a
+//! status that indicates an internal error, and every response body is JSON.
 
 use std::{
     pin::pin,
@@ -45,7 +46,7 @@ const PATHS: [&str; 12] = [
     "/v1/replicas/",
 ];
 
-/// Timers must have somewhere to live; nothing runs there.
+/// A runtime that exists only so that timers can be created. It runs no tasks.
 static TIMERS: LazyLock<tokio::runtime::Runtime> = LazyLock::new(|| {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     runtime.expect("timers need nothing that could be missing")
@@ -63,7 +64,7 @@ static FEED: LazyLock<Arc<Feed>> = LazyLock::new(|| {
     Arc::new(feed)
 });
 
-/// Requests, one after the other, to one replica.
+/// Fuzzes one replica with a sequence of API requests.
 pub fn requests(bytes: &[u8]) {
     let mut script = Script::new(bytes);
     let mut state = WORLD.state();
@@ -78,7 +79,7 @@ pub fn requests(bytes: &[u8]) {
     let (_evidence, evidence) = watch::channel(Arc::new(state.evidence().clone()));
     let (_requests, requests) = watch::channel(Arc::default());
     let refused = RefusedDocuments::default();
-    // Nobody takes anything in: what is handed over waits in the queue.
+    // The queue has no consumer, so submissions stay in it.
     let (submitter, _submissions) = queues(refused.clone());
     let api = AgentApi {
         beliefs: watch::channel(Arc::default()).1,

@@ -1,7 +1,9 @@
-//! Commands in a log: arbitrary bytes, and valid signed ones that say anything, through the fold and the whole cycle.
+//! Fuzzes the fold and the whole control cycle with logs of commands: arbitrary bytes, and validly signed
+//! commands with arbitrary content.
 //!
-//! The keys of all replicas are at hand, so even what a quorum would have to lie about is tried. Invariant: two
-//! replicas that apply the same log have equal states, and neither time nor cycles nor heads go back.
+//! The targets have the keys of all replicas, so they also try inputs that would need a dishonest quorum.
+//! Invariant: two replicas that apply the same log have equal states, and time, cycle numbers and head
+//! numbers never decrease.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -41,16 +43,16 @@ use quorate_types::{
     UnixMillis, WindowIndex,
 };
 
-/// The most commands of a script.
+/// The maximum number of commands in a script.
 const MOST_COMMANDS: usize = 96;
 
-/// When a log begins: the start of window 100.
+/// The time at which a log starts, in Unix milliseconds: the start of window 100.
 pub const BEGIN: u64 = 1_000_000;
 
-/// How many commands a block of the cycle's log holds.
+/// The number of commands per block in the cycle's log.
 const BLOCK_COMMANDS: usize = 4;
 
-/// A command's two byte strings.
+/// Fuzzes decoding and applying one command, given as its head and body bytes.
 pub fn commands(bytes: &[u8]) {
     let mut script = Script::new(bytes);
     let (head, body) = (script.bytes(), script.rest());
@@ -72,7 +74,7 @@ pub fn commands(bytes: &[u8]) {
     assert!(applied.changes != [Change::Malformed] || state.root() == before, "no command, no change");
 }
 
-/// A log through two folds.
+/// Applies one generated log to two states and checks that they stay equal.
 pub fn fold(bytes: &[u8]) {
     let (mut log, mut script) = (Log::new(), Script::new(bytes));
     let (mut first, mut second) = (WORLD.state(), WORLD.state());
@@ -91,9 +93,10 @@ pub fn fold(bytes: &[u8]) {
     assert_eq!(first.root(), second.root(), "equal logs give equal states");
 }
 
-/// A log through the control cycles of two replicas, with endorsements between them.
+/// Runs one generated log through the control cycles of two replicas, and delivers peer endorsements to the
+/// first.
 pub fn cycle(bytes: &[u8]) {
-    // The second only hears what the first one's script made.
+    // The second replica only receives the blocks generated for the first.
     let (mut log, mut other, mut script) = (Log::new(), Log::new(), Script::new(bytes));
     let mut cycles = [0, 1].map(new_cycle);
     let mut justify = QuorumCertificate::genesis(WORLD.committee());
@@ -122,7 +125,7 @@ pub fn cycle(bytes: &[u8]) {
     assert_eq!(cycles[0].root(), cycles[1].root(), "equal logs give equal states");
 }
 
-/// A replica's cycle before the first command.
+/// Returns a replica's control cycle in its initial state.
 pub(crate) fn new_cycle(me: usize) -> Cycle {
     let config = CycleConfig {
         former: Vec::new(),
@@ -135,7 +138,8 @@ pub(crate) fn new_cycle(me: usize) -> Cycle {
     Cycle::new(config).expect("the genesis is sound")
 }
 
-/// Blocks of at most so many commands, each committed by the cycle.
+/// Generates blocks until they hold `commands` commands or the script ends, and commits each block to
+/// `cycle`.
 pub(crate) fn blocks_of(
     log: &mut Log,
     script: &mut Script<'_>,
@@ -156,7 +160,7 @@ pub(crate) fn blocks_of(
     blocks
 }
 
-/// Nobody who folds looks at the signatures.
+/// Returns a certificate without signatures for `block`. The fold does not check them.
 fn certificate_of(block: &Block) -> QuorumCertificate {
     QuorumCertificate {
         view: block.view(),
@@ -166,7 +170,7 @@ fn certificate_of(block: &Block) -> QuorumCertificate {
     }
 }
 
-/// What a cycle decided: cycle numbers with targets and plans' bytes.
+/// The plans that a cycle decided, each as a cycle number, a target and the plan's bytes.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Told {
     plans: Vec<(u64, (String, Vec<u8>))>,
@@ -194,7 +198,8 @@ pub(crate) fn outputs(cycle: &mut Cycle, log: &mut Log) -> Told {
     told
 }
 
-/// A log as it is written: what its commands refer to.
+/// A generator of log commands. It tracks the time, plans, heads and earlier commands that new commands refer
+/// to.
 #[derive(Debug)]
 pub(crate) struct Log {
     pub(crate) now: u64,
@@ -242,7 +247,7 @@ impl Log {
         }
     }
 
-    /// The next block of the script's commands.
+    /// Generates the next block of commands from the script.
     fn block(&mut self, script: &mut Script<'_>, state: &State, justify: QuorumCertificate) -> Arc<Block> {
         let mut commands = Vec::new();
         while commands.len() < BLOCK_COMMANDS && !script.is_over() {
@@ -254,7 +259,7 @@ impl Log {
         Arc::new(Block::new(view, place(0), justify, Payload::new(carried.collect())))
     }
 
-    /// The next commands of the script: usually one.
+    /// Generates the next commands from the script, usually just one.
     fn step(&mut self, script: &mut Script<'_>, state: &State) -> Vec<EncodedCommand> {
         let commands = match script.pick(15) {
             0 => {
@@ -277,7 +282,7 @@ impl Log {
             4 => vec![self.tick(script.pick(REPLICAS), script)],
             5 => (0..REPLICAS).map(|replica| self.tick(replica, script)).collect(),
             6 | 7 => {
-                // A whole window as an honest cluster closes it.
+                // Close a whole window, as an honest cluster would.
                 self.now = self.now.saturating_add(10_000);
                 let summary = summary(script);
                 let window = WindowIndex::containing(
@@ -307,7 +312,7 @@ impl Log {
         encoded
     }
 
-    /// A statement of conduct with any counts, or with any bytes in their place.
+    /// Generates a conduct statement with arbitrary counts, or with arbitrary bytes instead of counts.
     fn statement(&self, script: &mut Script<'_>) -> ControlCommand {
         let (observer, window) =
             (script.pick(REPLICAS), WindowIndex::new(self.now / 1_000 + script.pick(3) as u64));
@@ -432,7 +437,7 @@ impl Log {
     }
 }
 
-/// A replica's signed report.
+/// Returns a report signed by `replica`.
 #[must_use]
 pub fn report(
     replica: usize,
@@ -453,13 +458,13 @@ pub fn report(
     ControlCommand::Report { report, summary: summary.into() }
 }
 
-/// A summary of one series, above the threshold of a policy.
+/// Returns a summary of one series whose value is above a policy's threshold.
 #[must_use]
 pub fn example_summary() -> WindowSummary {
     summary(&mut Script::new(&[1, 0, 0, 0, 9, 3, 3, 100, 0, 0]))
 }
 
-/// Up to seven series, among them those that policies look at.
+/// Generates a summary of up to seven series, which may include those that the policies select.
 fn summary(script: &mut Script<'_>) -> WindowSummary {
     let count = script.pick(8);
     let one = |_| {
@@ -519,7 +524,7 @@ fn desired(script: &mut Script<'_>) -> DesiredState {
     }
 }
 
-/// A plan for the pool, of one of the policies, in a cycle.
+/// Returns a plan for the pool target, attributed to the policy at index `policy` and issued in `cycle`.
 #[must_use]
 pub fn plan(policy: usize, cycle: u64) -> Plan {
     let policies = &WORLD.genesis.policies;
@@ -552,7 +557,7 @@ pub fn plan(policy: usize, cycle: u64) -> Plan {
     }
 }
 
-/// A head that names the plan as its target's newest.
+/// Returns a head that lists `plan` as the newest plan of its target.
 #[must_use]
 pub fn head(plan: &Plan, number: u64) -> Head {
     let entry = HeadEntry {
@@ -576,7 +581,7 @@ pub fn head(plan: &Plan, number: u64) -> Head {
     }
 }
 
-/// An agent's receipt for a plan, in its envelope.
+/// Returns the signed envelope of an agent's receipt for `plan`.
 #[must_use]
 pub fn receipt(plan: &Plan, counter: u64, agent: &SecretKey) -> Vec<u8> {
     let outcomes = [
@@ -603,7 +608,7 @@ pub fn receipt(plan: &Plan, counter: u64, agent: &SecretKey) -> Vec<u8> {
     sealed(RECEIPT_TYPE, receipt.to_bytes(), [agent])
 }
 
-/// An operator's request to stop everything, in its envelope.
+/// Returns the signed envelope of an operator's request to stop all targets.
 #[must_use]
 pub fn stop(counter: u64, operator: &SecretKey) -> Vec<u8> {
     let request = OperatorRequest {

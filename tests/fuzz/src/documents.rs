@@ -1,6 +1,7 @@
-//! Documents: envelopes as they come, bodies behind valid signatures, and the answers that agents read.
+//! Fuzzes document parsing: raw envelopes, arbitrary bodies with valid signatures, and the API responses that
+//! agents read.
 //!
-//! Invariant: a document that is taken reads back from its canonical bytes as itself.
+//! Invariant: an accepted document round-trips through its canonical bytes.
 
 use crate::world::{WORLD, sealed};
 use quorate_api::{Heads, Plans, status::StatusSnapshot};
@@ -15,7 +16,7 @@ use quorate_execute::agent::AgentState;
 use quorate_knowledge::operator_request::{OPERATOR_REQUEST_TYPE, VerifiedOperatorRequest};
 use quorate_types::{Envelope, Epoch, PublicKey, Signature, from_strict_json};
 
-/// Bytes as an envelope, and as each document in one.
+/// Parses the input as an envelope, and as each type of enveloped document.
 pub fn envelopes(bytes: &[u8]) {
     let committee = WORLD.committee();
     let decoded = Envelope::from_json(bytes);
@@ -35,7 +36,7 @@ pub fn envelopes(bytes: &[u8]) {
     assert!(decoded.is_ok() || taken == [false; 6], "what is not an envelope is no document");
 }
 
-/// A body that everybody who must has signed: the first byte says as what.
+/// Signs an arbitrary body with all required keys and verifies it. The first byte selects the document type.
 pub fn documents(bytes: &[u8]) {
     let Some((kind, body)) = bytes.split_first() else { return };
     let (committee, cluster) = (WORLD.committee(), WORLD.committee().cluster());
@@ -90,10 +91,11 @@ fn certified<T: QuorumDocument + Clone + PartialEq + std::fmt::Debug>(
     }
 }
 
-/// What replicas answer to agents and to people's tools, and what an agent keeps.
+/// Parses the input as each response that replicas send to agents and operator tools, and as an agent's
+/// stored state.
 pub fn answers(bytes: &[u8]) {
     let committee = WORLD.committee();
-    // Each is taken or refused; that none of them panics is what counts.
+    // Each parser may accept or reject the input. The only requirement is that none panics.
     if let Ok(Heads { heads }) = from_strict_json(bytes) {
         heads.into_iter().for_each(|head| drop(Certified::<Head>::verify_envelope(head, committee)));
     }
@@ -109,7 +111,7 @@ pub fn answers(bytes: &[u8]) {
         && let Ok(key) = PublicKey::from_bytes(key)
         && let Some((signature, message)) = rest.split_first_chunk::<64>()
     {
-        // Refused or not, it is an answer.
+        // Either result is fine, as long as verification does not panic.
         let _ = key.verify(message, &Signature::from_bytes(*signature));
     }
 }

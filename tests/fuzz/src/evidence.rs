@@ -1,6 +1,7 @@
-//! Evidence: documents as people hand them around, evidence as replicas order it, and whatever an offender may sign.
+//! Fuzzes evidence verification: JSON documents as operators exchange them, encoded evidence as replicas
+//! order it, and arbitrary statements signed by an offender.
 //!
-//! Invariant: what verifies reads back from its document as itself.
+//! Invariant: evidence that verifies round-trips through its JSON document.
 
 use borsh::BorshSerialize;
 
@@ -15,7 +16,8 @@ use quorate_types::{
     Digest, Evidence, Protocol, SecretKey, SignedStatement, StatementKind, View, statement_bytes,
 };
 
-/// A document, encoded evidence, or statements that one replica signed: the first byte says which.
+/// Verifies a JSON document, encoded evidence, or statements signed by one replica. The first byte selects
+/// which.
 pub fn evidence(bytes: &[u8]) {
     let mut script = Script::new(bytes);
     assert!(
@@ -37,7 +39,7 @@ fn verified(evidence: Evidence) -> Option<VerifiedEvidence> {
     VerifiedEvidence::verify(evidence, WORLD.committee()).ok()
 }
 
-/// What the script's offender signed.
+/// Generates evidence from statements signed by an offender that the script selects.
 fn signed(script: &mut Script<'_>) -> Evidence {
     let offender = script.pick(REPLICAS);
     let key = &WORLD.replicas[offender];
@@ -57,7 +59,7 @@ fn signed(script: &mut Script<'_>) -> Evidence {
     Evidence::InvalidCertificate { offender: place(offender), proposal, certificates }
 }
 
-/// Two votes of a replica in one view.
+/// Returns evidence of two conflicting votes by one replica in one view.
 pub(crate) fn double_vote(offender: usize, view: u64) -> Evidence {
     let vote = |block: &[u8]| {
         let body = (View::new(view), 1_u64, Digest::of(block));
@@ -66,7 +68,7 @@ pub(crate) fn double_vote(offender: usize, view: u64) -> Evidence {
     Evidence::contradiction(place(offender), vote(b"one"), vote(b"other"))
 }
 
-/// A proposal on certificates that are none.
+/// Returns evidence of a proposal that carries invalid certificates.
 pub(crate) fn invalid_certificate(offender: usize, certificates: Vec<u8>) -> Evidence {
     let body = (View::new(1), Digest::of(b"block"), Digest::of(&certificates));
     let proposal = sign_value(&WORLD.replicas[offender], StatementKind::Proposal, PROTOCOL, &body);

@@ -1,6 +1,7 @@
-//! What operators write: policy files, replicas' files, and tables of recorded series and arrivals.
+//! Fuzzes the files that operators write: policy files, configuration files, and tables of recorded series
+//! and arrivals.
 //!
-//! Invariant: a policy file that is taken can be written out again, and is the same genesis.
+//! Invariant: an accepted policy file can be written out again and yields the same genesis.
 
 use crate::world::WORLD;
 use quorate_agent::config::AgentFile;
@@ -8,7 +9,7 @@ use quorate_config::{Completion, PolicyFile, ReplicaConfig, policy_text};
 use quorate_documents::{genesis::Genesis, rules::Rules};
 use quorate_tables::Table;
 
-/// A policy file's text.
+/// Parses the input as a policy file and checks that it round-trips.
 pub fn policies(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let file = match PolicyFile::parse("fuzz.toml", text) {
@@ -35,7 +36,7 @@ pub fn policies(bytes: &[u8]) {
     assert_eq!(borsh::from_slice::<Genesis>(&bytes).ok(), Some(genesis));
 }
 
-/// A replica's file, or an agent's.
+/// Parses the input as a replica's and as an agent's configuration file.
 pub fn configuration(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let as_agent = AgentFile::parse("fuzz.toml", text, std::path::Path::new("")).err();
@@ -44,7 +45,7 @@ pub fn configuration(bytes: &[u8]) {
     }
 }
 
-/// A table with a time, whatever else it has.
+/// Parses the input as a table with a time column and any other columns.
 pub fn tables(bytes: &[u8]) {
     let Ok(table) = Table::parse(bytes, &["value"], &["timestamp", "count"]) else { return };
     for row in table.rows() {

@@ -1,7 +1,7 @@
-//! What lies on a replica's own disk: records and the segments they lie in.
+//! Fuzzes the journal on a replica's disk: its records and the segment files that hold them.
 //!
-//! Invariant: opening shows a run of the entries that were appended, from the first one unless the first segments are
-//! gone, or refuses.
+//! Invariant: opening a journal either fails or returns a contiguous run of the appended entries. The run
+//! starts at the first entry unless the first segments were deleted.
 
 use std::{
     cell::RefCell,
@@ -21,13 +21,13 @@ use quorate_consensus::{
 use quorate_cycle::Seal;
 use quorate_disk::{Disk, DiskError, SALT_BYTES, Salt};
 
-/// Small enough that a few entries fill several.
+/// The segment size, small enough that a few entries fill several segments.
 const SEGMENT_BYTES: u64 = 512;
 
-/// The most entries that a script appends.
+/// The maximum number of entries that a script appends.
 const MOST_ENTRIES: usize = 32;
 
-/// Consensus records and notes, one after the other, each with its length before it, as a replica reads them back.
+/// Decodes a sequence of length-prefixed consensus records and notes, as a replica does during recovery.
 pub fn records(bytes: &[u8]) {
     let mut script = Script::new(bytes);
     let config = Config {
@@ -53,7 +53,7 @@ pub fn records(bytes: &[u8]) {
     while core.poll_output().is_some() {}
 }
 
-/// Segments that were written in order and then changed by somebody else.
+/// Writes valid segments, corrupts them as the script directs, and reopens the journal.
 pub fn segments(bytes: &[u8]) {
     let mut script = Script::new(bytes);
     let files = Files::default();
@@ -82,7 +82,8 @@ pub fn segments(bytes: &[u8]) {
     let opened =
         Journal::open(files.clone(), config, |entry| shown.push((entry.kind, entry.payload.to_vec())));
     if let Ok((_, read)) = opened {
-        // The first segments may be gone: whether a history may begin there is not the journal's to say.
+        // The first segments may have been deleted. The journal does not decide whether a history may start
+        // there.
         let is_run = if read.first_segment == 1 {
             written.starts_with(&shown)
         } else {
@@ -95,12 +96,12 @@ pub fn segments(bytes: &[u8]) {
     }
 }
 
-/// A folder in memory.
+/// An in-memory directory.
 #[derive(Clone, Debug, Default)]
 struct Files(Rc<RefCell<BTreeMap<String, Vec<u8>>>>);
 
 impl Files {
-    /// One change to one file, or to the folder.
+    /// Applies one scripted mutation to a file or to the directory.
     fn change(&self, script: &mut Script<'_>) {
         let mut files = self.0.borrow_mut();
         let names: BTreeSet<String> = files.keys().cloned().collect();

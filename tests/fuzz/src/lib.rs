@@ -1,9 +1,12 @@
-//! Fuzz targets: one function from bytes for everything that reads what a peer, a client or a file says.
+//! Fuzz targets: one function over raw bytes for each component that parses input from a peer, a client or a
+//! file.
 //!
-//! libFuzzer (`tests/fuzz/libfuzzer`, nightly) and the replay of the corpora (`tests/replay.rs`, stable) call the same
-//! functions. A target panics when the code under test does, or when what must hold of it does not: what decodes
-//! encodes to the same bytes, equal logs give equal states, and so on. It reads no file, no clock and no randomness.
-//! Invariant: every target is in [`TARGETS`], with a bound on the memory that an input may take.
+//! libFuzzer (`tests/fuzz/libfuzzer`, nightly) and the corpus replay (`tests/replay.rs`, stable) call the
+//! same functions. A target panics if the code under test panics or violates a property, for example that a
+//! decoded value re-encodes to the same bytes, or that equal logs produce equal states. Targets use no files,
+//! clocks or randomness.
+//!
+//! Invariant: every target is listed in [`TARGETS`], with a limit on the memory that an input may use.
 
 pub mod api;
 pub mod commands;
@@ -22,22 +25,24 @@ pub mod world;
 use peak_alloc::PeakAlloc;
 use quorate_config::POLICY_EXAMPLE;
 
-/// One target.
+/// A fuzz target and its memory limit.
 #[derive(Debug)]
 pub struct Target {
-    /// Its name, and its corpus' folder.
+    /// The name of the target, which is also the name of its corpus directory.
     pub name: &'static str,
-    /// Runs it.
+    /// The function that runs the target on one input.
     pub run: fn(&[u8]),
-    /// How much memory an input of no bytes may take.
+    /// The memory limit for an empty input, in bytes.
     pub base_bytes: usize,
-    /// How much more for each of its bytes.
+    /// The additional memory allowed per input byte, in bytes.
     pub bytes_per_byte: usize,
 }
 
-/// All targets. What stands before a body is what its reader may take before it has seen a byte of it: borsh makes room
-/// for a mebibyte of a claimed byte string, a decompressor for its window, the parser of expressions for its tree. The rest is a fixed multiple of the bytes that
-/// came, with room above what the corpora take.
+/// All fuzz targets.
+///
+/// `base_bytes` covers what a decoder may allocate before it reads any content: borsh reserves 1 MiB for a
+/// byte string's claimed length, a decompressor allocates its window, and the expression parser its tree. The
+/// rest of the limit is a fixed multiple of the input size, with headroom above what the corpora use.
 pub const TARGETS: &[Target] = &[
     Target { name: "frames", run: messages::frames, base_bytes: 16 * KIB, bytes_per_byte: 16 },
     Target { name: "messages", run: messages::messages, base_bytes: 2 * MIB, bytes_per_byte: 64 },
@@ -76,29 +81,29 @@ const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 
 impl Target {
-    /// The target with this name.
+    /// Returns the target with this name.
     #[must_use]
     pub fn named(name: &str) -> Option<&'static Self> {
         TARGETS.iter().find(|target| target.name == name)
     }
 
-    /// Makes what is made once in a process, so that no input is charged for it.
+    /// Triggers one-time initialization, so that its memory is not counted against any input.
     pub fn warm_up(&self) {
         (self.run)(&[]);
         (self.run)(&[0; 64]);
-        // The parser of expressions makes its tables with the first one.
+        // The expression parser builds its tables on first use.
         (self.run)(POLICY_EXAMPLE.as_bytes());
     }
 
-    /// The most memory that this input may take.
+    /// Returns the memory limit for this input, in bytes.
     #[must_use]
     pub const fn bound(&self, input: &[u8]) -> usize {
         self.base_bytes + self.bytes_per_byte * input.len()
     }
 }
 
-/// Runs a target, and returns how many bytes it held at most beyond what was held before. Nothing else may run in the
-/// process meanwhile.
+/// Runs a target and returns its peak memory use in bytes, above what was allocated before. Nothing else may
+/// run in the process at the same time.
 pub fn run_counted(target: &Target, input: &[u8], allocator: &PeakAlloc) -> usize {
     allocator.reset_peak_usage();
     let before = allocator.current_usage();
@@ -106,7 +111,7 @@ pub fn run_counted(target: &Target, input: &[u8], allocator: &PeakAlloc) -> usiz
     allocator.peak_usage().saturating_sub(before)
 }
 
-/// The same, and more memory than the target's bound is a panic.
+/// Runs a target and panics if it exceeds its memory limit.
 pub fn run_within_its_bound(target: &Target, input: &[u8], allocator: &PeakAlloc) {
     let (held, most) = (run_counted(target, input, allocator), target.bound(input));
     assert!(

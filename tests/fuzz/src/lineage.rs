@@ -1,10 +1,11 @@
-//! OpenLineage events and their SQL. Invariant: neither the order of events nor their repetition changes what is found.
+//! Fuzzes OpenLineage events and their SQL. Invariant: reordering or duplicating events does not change the
+//! findings.
 
 use quorate_lineage::{Confidence, Event, Inbox, Tracker, decode, examine};
 use quorate_types::Millis;
 use serde_json::{Value, json};
 
-/// Events, one body a line.
+/// Parses each line of the input as a request body with events, and analyses the events.
 pub fn events(bytes: &[u8]) {
     let bodies = bytes.split(|byte| *byte == b'\n').filter_map(|line| decode(line).ok());
     let events: Vec<Event> = bodies.flatten().flatten().flatten().collect();
@@ -12,7 +13,7 @@ pub fn events(bytes: &[u8]) {
     let Some(now) = events.iter().map(Event::at).max() else { return };
     let [one, other] = [events, again].map(|events| {
         let (mut inbox, mut tracker) = (Inbox::default(), Tracker::default());
-        // What is refused for its time is part of the result.
+        // Events that are rejected because of their timestamp are part of the result.
         events.iter().for_each(|event| _ = inbox.add(event.clone(), now));
         let windows =
             [now, now.plus(Millis::from_secs(60))].map(|end| tracker.advance(inbox.take_before(end), end));
@@ -23,7 +24,7 @@ pub fn events(bytes: &[u8]) {
     assert_eq!(one, other);
 }
 
-/// The SQL of two runs that overlap. The first byte chooses the dialect.
+/// Analyses the input as the SQL of two overlapping runs. The first byte selects the dialect.
 pub fn sql(bytes: &[u8]) {
     const DIALECTS: [&str; 8] =
         ["postgres", "generic", "mysql", "hive", "snowflake", "bigquery", "mssql", "clickhouse"];
@@ -54,7 +55,7 @@ fn writers(sql: &str, dialect: &str) -> String {
     lines(&[a, b, event(3, "COMPLETE", "a"), event(4, "COMPLETE", "b"), event(5, "FAIL", "w")])
 }
 
-/// Each with its target's name and its own.
+/// Returns the lineage seeds, each as a target name, a seed name and the input bytes.
 pub(crate) fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
     const REBUILD: &str = "DELETE FROM t WHERE d >= '2026-03-01' AND k IN (1, 2); INSERT INTO t (k) SELECT 1 FROM (SELECT 2 FROM t) u";
     const MERGE: &str = "BEGIN; LOCK TABLE t; MERGE INTO t USING u ON t.k = %s WHEN NOT MATCHED THEN INSERT VALUES (1); COMMIT";

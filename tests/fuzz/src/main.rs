@@ -1,5 +1,5 @@
-//! Writes the seeds into the corpora: `quorate-fuzz FOLDER`. Invariant: it writes `seed-*.bin` and nothing else, and
-//! takes away what it wrote earlier and no longer would.
+//! Writes the seeds into the corpora: `quorate-fuzz DIRECTORY`. Invariant: it writes only `seed-*.bin` files,
+//! and deletes seeds that it no longer generates.
 
 use std::{fs, path::PathBuf};
 

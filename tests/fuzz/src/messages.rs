@@ -1,7 +1,8 @@
-//! What arrives over a link: frames, consensus messages, endorsements; and a replica that gets them.
+//! Fuzzes the input from peer links: frames, consensus messages and endorsements, and a replica that receives
+//! them.
 //!
-//! Invariant: bytes have one meaning and a meaning has one encoding; a replica's own journal reads back whatever
-//! its peers sent.
+//! Invariants: every message has exactly one encoding, and a replica can recover from its own journal
+//! regardless of what its peers sent.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -28,10 +29,10 @@ use quorate_types::{
     statement_bytes,
 };
 
-/// The most steps of a script: a longer one finds nothing that a shorter one does not.
+/// The maximum number of steps in a script. Longer scripts find no additional bugs.
 const MOST_STEPS: usize = 64;
 
-/// Frames as they arrive on a connection.
+/// Decodes the input as a stream of frames from a connection.
 pub fn frames(bytes: &[u8]) {
     let mut arrived = BytesMut::from(bytes);
     let mut again = Vec::new();
@@ -41,7 +42,7 @@ pub fn frames(bytes: &[u8]) {
     assert_eq!(bytes.get(..again.len()), Some(again.as_slice()), "frames are encoded as they came");
 }
 
-/// What one data frame holds.
+/// Decodes the input as the payload of one data frame, and delivers it.
 pub fn messages(bytes: &[u8]) {
     let decoded = borsh::from_slice::<task::Frame>(bytes);
     let commands = if let Ok(task::Frame::Consensus(Message::Commands(commands))) = &decoded {
@@ -68,18 +69,18 @@ pub fn messages(bytes: &[u8]) {
         }
         task::Frame::Endorsement(endorsement) => {
             let mut collector = Collector::new(Arc::new(committee.clone()), place(0));
-            // Whether it is taken is another target's business.
+            // The `endorsements` target checks whether it is accepted.
             let _ = collector.receive(place(1), endorsement);
         }
     }
 }
 
-/// The batch that the receiver of an outline has.
+/// Returns the batch that the receiver of a proposal outline already has.
 fn batch() -> Vec<Command> {
     (0..4).map(|number| Command::new([number], []).expect("it is small")).collect()
 }
 
-/// An outline that names it.
+/// Returns a proposal outline that refers to the result of `batch` instead of carrying its commands.
 pub(crate) fn outline() -> task::Frame {
     let genesis = QuorumCertificate::genesis(WORLD.committee());
     let block = Arc::new(Block::new(View::new(1), place(1), genesis, Payload::new(batch())));
@@ -90,7 +91,7 @@ pub(crate) fn outline() -> task::Frame {
 }
 
 fn verify(message: Message, committee: &Committee) {
-    // Only that it ends counts here.
+    // The results are ignored. Verification only has to return without a panic.
     match message {
         Message::Proposal(proposal) => drop(proposal.verify(committee)),
         Message::Vote(vote) => drop(vote.verify(committee)),
@@ -125,12 +126,12 @@ fn config(me: usize) -> Config {
 }
 
 fn deliver(core: &mut Core, now: Millis, from: ReplicaIndex, message: Message, records: &mut Vec<Record>) {
-    // A refusal is an answer.
+    // Rejecting the message is a valid outcome.
     let _ = core.handle(now, Input::Message { from, message });
     let _ = carry_out(core, records);
 }
 
-/// Whether the replica went on from a checkpoint.
+/// Processes the core's outputs. Returns whether the replica installed a checkpoint.
 fn carry_out(core: &mut Core, records: &mut Vec<Record>) -> bool {
     let mut installed = false;
     while let Some(output) = core.poll_output() {
@@ -154,18 +155,18 @@ fn carry_out(core: &mut Core, records: &mut Vec<Record>) -> bool {
     installed
 }
 
-/// Whoever is shown what a replica tells of another finds it proven.
+/// Asserts that evidence produced by a replica passes independent verification.
 fn proves(evidence: Evidence) {
     let verified = VerifiedEvidence::verify(evidence, WORLD.committee());
     assert!(verified.is_ok(), "{verified:?}");
 }
 
-/// An application's state: the replica's own is the first.
+/// Returns a snapshot of an application state. The replica under test has state 0.
 fn state(which: u8) -> Snapshot {
     Snapshot::of(&[which]).expect("it is small")
 }
 
-/// Three peers who sign whatever the script says, against one replica.
+/// Three Byzantine peers of the replica under test, which sign whatever the script selects.
 #[derive(Debug)]
 struct Peers {
     committee: Committee,
@@ -174,7 +175,7 @@ struct Peers {
     timeouts: Vec<TimeoutCertificate>,
 }
 
-/// A replica among peers who may sign anything.
+/// Fuzzes one replica's consensus core with peers that may sign anything.
 pub fn replica(bytes: &[u8]) {
     let mut script = Script::new(bytes);
     let committee = WORLD.committee().clone();
@@ -210,7 +211,7 @@ pub fn replica(bytes: &[u8]) {
     }
     votes_once_a_view(&records);
     if is_installed {
-        // Its journal now begins with a base, which the driver writes.
+        // The journal now starts with a checkpoint record, which the driver writes and this target does not.
         return;
     }
     let mut recovery = Recovery::new(config(0));
@@ -232,7 +233,7 @@ fn votes_once_a_view(records: &[Record]) {
 }
 
 impl Peers {
-    /// The next message, in whose name it comes, and sometimes changed on the way.
+    /// Generates the next message and its sender. Some messages are corrupted.
     fn message(&mut self, script: &mut Script<'_>, view: View) -> (ReplicaIndex, Option<Message>) {
         let from = place(1 + script.pick(REPLICAS - 1));
         let message = match script.pick(16) {
@@ -302,7 +303,7 @@ impl Peers {
         let justify = self.certificate(script);
         let block = Arc::new(Block::new(view, leader, justify, Payload::new(commands(script))));
         self.blocks.push(Arc::clone(&block));
-        // Everything is voted for by a quorum, sooner or later.
+        // Every proposed block gets a certificate that later messages can use.
         let certificate = self.certify(script, view, block.height(), block.id());
         self.certificates.push(certificate);
         let entry = self.entry(script, view);
@@ -325,7 +326,7 @@ impl Peers {
         Timeout { view, high_qc, entry: self.timeouts.last().cloned(), sender, signature }
     }
 
-    /// A timeout certificate of the view before, or none.
+    /// Generates a timeout certificate for the previous view, or `None`.
     fn entry(&mut self, script: &mut Script<'_>, view: View) -> Option<TimeoutCertificate> {
         if script.flag() {
             return None;
@@ -419,7 +420,7 @@ fn commands(script: &mut Script<'_>) -> Vec<Command> {
     (0..count).map(one).collect()
 }
 
-/// A collector of endorsements among peers who may endorse anything.
+/// Fuzzes the endorsement collector with peers that may endorse anything.
 pub fn endorsements(bytes: &[u8]) {
     let mut script = Script::new(bytes);
     let committee = Arc::new(WORLD.committee().clone());
@@ -477,7 +478,7 @@ fn subject(script: &mut Script<'_>) -> Subject {
     Subject { kind, number: script.number(), of: ["pool", "dag", ""][script.pick(3)].to_owned() }
 }
 
-/// A peer's endorsement of a body.
+/// Returns peer `from`'s endorsement of `body`.
 #[must_use]
 pub fn endorsement(subject: Subject, body: &[u8], from: usize, key: &SecretKey) -> Endorsement {
     Endorsement::sign(subject, PLAN_TYPE, body, WORLD.committee(), (place(from), key))

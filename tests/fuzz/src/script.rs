@@ -1,27 +1,29 @@
-//! A script: a fuzzer's bytes read as choices, so that it finds its way past signatures and checksums.
+//! Interprets a fuzzer's bytes as a script of choices, so that generated inputs get past signature and
+//! checksum checks.
 //!
-//! It draws no randomness. Invariant: it never fails; when the bytes are at their end, every choice is the first.
+//! It uses no randomness. Invariant: it never fails. Once the bytes run out, every choice is the first
+//! option.
 
-/// What is left of an input.
+/// The unread part of a fuzz input, consumed as a sequence of choices.
 #[derive(Clone, Debug)]
 pub struct Script<'a> {
     rest: &'a [u8],
 }
 
 impl<'a> Script<'a> {
-    /// The script in these bytes.
+    /// Creates a script that reads from `bytes`.
     #[must_use]
     pub const fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes }
     }
 
-    /// Whether nothing is left.
+    /// Returns whether all bytes have been consumed.
     #[must_use]
     pub const fn is_over(&self) -> bool {
         self.rest.is_empty()
     }
 
-    /// The next byte; 0 at the end.
+    /// Returns the next byte, or 0 if none is left.
     pub fn byte(&mut self) -> u8 {
         match self.rest.split_first() {
             Some((byte, rest)) => {
@@ -32,17 +34,18 @@ impl<'a> Script<'a> {
         }
     }
 
-    /// One of so many things, from 0.
+    /// Returns an index in `0..of`.
     pub fn pick(&mut self, of: usize) -> usize {
         usize::from(self.byte()) % of.max(1)
     }
 
-    /// Yes or no.
+    /// Returns a boolean.
     pub fn flag(&mut self) -> bool {
         self.byte() & 1 == 1
     }
 
-    /// A number: small ones, those at the ends of ranges, and any other.
+    /// Returns a number: usually a small one, sometimes one near the limit of an integer type, or an
+    /// arbitrary one.
     pub fn number(&mut self) -> u64 {
         match self.byte() {
             small @ 0..=199 => u64::from(small),
@@ -55,25 +58,26 @@ impl<'a> Script<'a> {
         }
     }
 
-    /// The next bytes, as many as the next two say, or as are left.
+    /// Reads a two-byte length and returns that many bytes, or all remaining bytes if there are fewer.
     pub fn bytes(&mut self) -> &'a [u8] {
         let length = usize::from(u16::from_le_bytes([self.byte(), self.byte()]));
         self.take(length)
     }
 
-    /// So many bytes, or as many as are left.
+    /// Returns the next `length` bytes, or all remaining bytes if there are fewer.
     pub fn take(&mut self, length: usize) -> &'a [u8] {
         let (taken, rest) = self.rest.split_at(length.min(self.rest.len()));
         self.rest = rest;
         taken
     }
 
-    /// All that is left.
+    /// Consumes and returns all remaining bytes.
     pub fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.rest)
     }
 
-    /// Changes bytes as the script says: flips, cuts, repeats, inserts.
+    /// Mutates `bytes` as the script directs, by flipping bits, truncating, appending, inserting or removing
+    /// bytes.
     pub fn mutate(&mut self, bytes: &mut Vec<u8>) {
         for _ in 0..=self.pick(4) {
             let place = usize::from(u16::from_le_bytes([self.byte(), self.byte()])) % bytes.len().max(1);

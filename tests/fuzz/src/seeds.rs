@@ -1,7 +1,7 @@
-//! The seeds of the corpora: real encodings of everything, and scripts that reach far. What fuzzing found beyond them
-//! lies beside them in `tests/fuzz/corpus`.
+//! The corpus seeds: valid encodings of every input format, and scripts that reach deep states. Inputs found
+//! by fuzzing are stored next to them in `tests/fuzz/corpus`.
 //!
-//! Invariant: the same seeds in every process.
+//! Invariant: every process generates the same seeds.
 
 use std::{collections::VecDeque, path::Path};
 
@@ -35,16 +35,16 @@ use quorate_knowledge::{
 };
 use quorate_types::{Digest, Millis, UnixMillis, WindowIndex};
 
-/// A seed: its target's name, its own, and its bytes.
+/// A seed input: the fuzz target's name, the seed's name and the input bytes.
 pub type Seed = (&'static str, String, Vec<u8>);
 
-/// How many messages and records of each kind are kept: the first ones differ most.
+/// The number of messages kept as seeds for each message kind. The first ones differ the most.
 const OF_EACH_KIND: usize = 2;
 
-/// The most bytes of an OTLP body among the seeds.
+/// The maximum size of an OTLP body that is used as a seed.
 const MOST_BODY_BYTES: usize = 5_000;
 
-/// All seeds.
+/// Returns the seeds of all targets.
 #[must_use]
 pub fn all() -> Vec<Seed> {
     let parts =
@@ -60,7 +60,7 @@ fn encoded(value: &impl borsh::BorshSerialize) -> Vec<u8> {
     borsh::to_vec(value).expect("memory takes all")
 }
 
-/// Bytes as a script reads them: their length, then they.
+/// Prefixes `bytes` with their length, which is the form that a script reads.
 fn measured(bytes: &[u8]) -> Vec<u8> {
     let length = u16::try_from(bytes.len()).expect("seeds are small");
     [length.to_le_bytes().as_slice(), bytes].concat()
@@ -127,7 +127,8 @@ fn disks() -> Vec<Seed> {
     ]
 }
 
-/// What four honest replicas say and write while they order a few commands, with one view timed out.
+/// The messages and journal records of four honest replicas that order a few commands, with one view timing
+/// out.
 struct Run {
     messages: Vec<(String, Vec<u8>)>,
     records: Vec<Record>,
@@ -153,7 +154,7 @@ impl Run {
                 run.carry_out(me, core, &mut underway);
             }
             if round == 3 {
-                // Whatever was underway is lost, and the view ends for all of them.
+                // Drop all messages in flight, so that the view times out on every replica.
                 underway.clear();
                 for (me, core) in cores.iter_mut().enumerate() {
                     let _ = core.handle(now.plus(Millis::from_secs(10)), Input::Timer);
@@ -246,7 +247,7 @@ fn documents() -> Vec<Seed> {
     let state = AgentState::new(WORLD.committee().cluster(), WORLD.target(1));
     let (key, signature) = (agent.public().to_bytes(), agent.sign(b"message"));
     let proven = VerifiedEvidence::verify(double_vote(1, 7), WORLD.committee()).expect("it is proven");
-    // View, height and block of a certificate without signatures, and no timeout certificate.
+    // The view, height and block of a certificate without signatures, followed by no timeout certificate.
     let certificates = encoded(&(3_u64, 2_u64, Digest::of(b"block"), 0_u32, false));
     // Two votes of the first replica for different blocks in view 1.
     let vote = |block: u8| {
@@ -317,7 +318,7 @@ fn telemetry() -> Vec<Seed> {
         let requests = recording::parse(Path::new(name), *packed).expect("it is a recording");
         let small =
             requests.iter().filter(|request| request.body.len() < MOST_BODY_BYTES && request.is_metrics());
-        // One of each size class and kind is enough: fuzzing finds what lies between.
+        // One request per size class and kind is enough, because fuzzing finds the cases in between.
         for request in small.step_by(9) {
             let form = u8::from(request.content_type.as_deref().is_some_and(|kind| kind.contains("json")));
             let name = format!("{name}{}", request.n);
@@ -343,7 +344,7 @@ fn telemetry() -> Vec<Seed> {
     seeds
 }
 
-/// A `WriteRequest` with one sample now, of a series that rises, and an end of the same.
+/// Returns a `WriteRequest` for one counter, with a sample at the current time and a staleness marker.
 fn written_series() -> Vec<u8> {
     let field = |tag: u8, bytes: &[u8]| {
         let length = u8::try_from(bytes.len()).expect("a seed is small");
@@ -430,10 +431,10 @@ fn files() -> Vec<Seed> {
     ]
 }
 
-/// Scripts: what their bytes choose stands in the targets.
+/// Returns the seeds of the script-driven targets. Each target defines which choices the bytes select.
 fn scripts() -> Vec<Seed> {
     let begin: &[u8] = &[5, 1, 1, 1, 1];
-    // Windows with one series each: `queue` of `engine`, without attributes, a level of 100.
+    // Windows with one series each: `queue` from source `engine`, without attributes, at a level of 100.
     let window: &[u8] = &[6, 1, 0, 0, 0, 9, 3, 3, 100, 0, 0];
     let plan: &[u8] = &[9, 1, 0, 1, 1, 1, 1, 12, 0, 1, 0, 1, 8, 1];
     let stop: &[u8] = &[12, 3, 1, 0, 0, 1, 1, 0];

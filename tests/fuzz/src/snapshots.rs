@@ -1,7 +1,7 @@
-//! Snapshots of a control cycle: as one gives them, and changed on the way.
+//! Fuzzes control cycle snapshots, both intact and corrupted.
 //!
-//! Invariant: a cycle that goes on from a snapshot is the one that gave it; bytes that are taken are exactly those that
-//! it gives again.
+//! Invariants: a cycle restored from a snapshot behaves like the cycle that produced it, and an accepted
+//! snapshot re-encodes to exactly the same bytes.
 
 use crate::{
     commands::{Log, blocks_of, new_cycle, outputs},
@@ -9,10 +9,11 @@ use crate::{
 };
 use quorate_types::UnixMillis;
 
-/// The most commands before a snapshot, and after it.
+/// The maximum number of commands before the snapshot, and again after it.
 const MOST_COMMANDS: usize = 24;
 
-/// A log through one cycle, its snapshot into another, and more of the log through both.
+/// Runs a log through one cycle, installs its snapshot in a second cycle, and runs the rest of the log
+/// through both.
 pub fn snapshots(bytes: &[u8]) {
     let (mut log, mut other, mut script) = (Log::new(), Log::new(), Script::new(bytes));
     let mut cycle = new_cycle(0);
@@ -40,7 +41,7 @@ pub fn snapshots(bytes: &[u8]) {
     assert_eq!(restored.root(), cycle.root(), "what goes on from a snapshot is what gave it");
 }
 
-/// A snapshot's bytes, whoever made them.
+/// Tries to install arbitrary bytes as a snapshot.
 pub fn bytes(bytes: &[u8]) {
     let mut cycle = new_cycle(0);
     let before = cycle.root();

@@ -1,7 +1,7 @@
-//! What engines post: OTLP bodies in both forms, plain and compressed, recordings of them, bodies of remote write, and
-//! plain samples.
+//! Fuzzes the telemetry that engines post: OTLP bodies in protobuf and JSON, with and without compression,
+//! recordings of them, remote write bodies, and plain samples.
 //!
-//! Invariant: a body counts the same however it is compressed.
+//! Invariant: a body decodes to the same result regardless of its compression.
 
 use std::{io::Write as _, path::Path};
 
@@ -21,23 +21,24 @@ use quorate_ingest::{
 use quorate_monitor::{Batch, Monitor, MonitorParameters};
 use quorate_types::{UnixMillis, WindowIndex};
 
-/// What the door's quick lane takes, after decompression.
+/// The maximum decompressed body size on the ingest endpoint's fast path.
 const MOST_BYTES: usize = 256 * 1024;
 
-/// When the monitor listens: the time of the seeds' samples.
+/// The monitor's current time, which is also the timestamp of the samples in the seeds.
 pub const NOW: UnixMillis = UnixMillis::new(1_760_000_000_000);
 
-/// A body of protobuf or JSON, as the first byte says, and the windows that follow from it.
+/// Decodes an OTLP body and summarises it into a window. The first byte selects protobuf or JSON.
 pub fn otlp(bytes: &[u8]) {
     let Some((form, body)) = bytes.split_first() else { return };
     let format = format(*form);
-    // Another reader of the same bytes, for replays.
+    // Replay uses a separate parser for the same bytes, so fuzz that too.
     drop(map_times(body, Some(format.content_type()), None, &|time| time.wrapping_add(1)));
     let Ok(batch) = decode_within(body, format, None, MOST_BYTES) else { return };
     observe(&batch);
 }
 
-/// A compressed body as it comes, and a plain one that is compressed here: the first two bytes say how.
+/// Decodes a compressed OTLP body, or compresses a plain one and then decodes it. The leading bytes select
+/// the format and the compression.
 pub fn otlp_compressed(bytes: &[u8]) {
     let mut script = Script::new(bytes);
     let (format, is_gzip, is_compressed) = (format(script.byte()), script.flag(), script.flag());
@@ -63,7 +64,7 @@ pub fn otlp_compressed(bytes: &[u8]) {
     assert_eq!(compressed.map(|batch| told(&batch)), decode(body, None).map(|batch| told(&batch)));
 }
 
-/// A body of remote write as it comes, or a plain one that is compressed here, as the first byte says.
+/// Decodes a remote write body. The first byte selects whether the input is used as is or compressed first.
 pub fn remote_write(bytes: &[u8]) {
     let Some((how, body)) = bytes.split_first() else { return };
     let compressed;
@@ -78,7 +79,7 @@ pub fn remote_write(bytes: &[u8]) {
     }
 }
 
-/// Plain samples in JSON.
+/// Decodes the input as plain JSON samples.
 pub fn samples(bytes: &[u8]) {
     if let Ok(batch) = Form::Samples.decode(bytes, None, MOST_BYTES) {
         observe(&batch);
@@ -110,7 +111,7 @@ fn observe(batch: &Batch) {
     assert_eq!(borsh::from_slice(&body).ok(), Some(closed.summary), "a report reads back as itself");
 }
 
-/// A packed recording.
+/// Parses the input as a packed recording and checks that it round-trips.
 pub fn recordings(bytes: &[u8]) {
     let Ok(requests) = recording::parse(Path::new("fuzz"), bytes) else { return };
     let mut packed = Vec::new();

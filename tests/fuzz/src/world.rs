@@ -1,7 +1,8 @@
-//! The cluster of the targets: four replicas, owners, operators, agents, targets of every kind, and policies with every
-//! condition, from fixed seeds. The targets hold all keys, so that a signature stops no input.
+//! The test cluster that all fuzz targets share, built from fixed seeds: four replicas, owners, operators,
+//! agents, targets of every kind, and policies with every condition. The fuzz targets have all keys, so
+//! signature checks block no input.
 //!
-//! Invariant: it is the same in every process.
+//! Invariant: the cluster is identical in every process.
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
@@ -16,30 +17,30 @@ use quorate_types::{
     Committee, Digest, Envelope, Epoch, Protocol, ReplicaIndex, SecretKey, TargetId, UnixMillis, pae,
 };
 
-/// Replicas of the committee.
+/// The number of replicas in the committee.
 pub const REPLICAS: usize = 4;
 
-/// The policies, with targets of every kind and every condition.
+/// The policy file, which has targets of every kind and policies with every condition.
 pub const POLICIES: &str = include_str!("world.toml");
 
-/// All of it.
+/// The keys, genesis and root of the test cluster.
 #[derive(Debug)]
 pub struct World {
     /// The replicas' keys, in order.
     pub replicas: Vec<SecretKey>,
     /// The operators' keys: one for the first owner, two for the second.
     pub operators: Vec<SecretKey>,
-    /// Keys that agents have or could have; the first of them speaks for all targets.
+    /// The keys available to agents. The first is the agent key of all targets.
     pub agents: Vec<SecretKey>,
     /// The owners' keys.
     pub owners: Vec<SecretKey>,
-    /// The genesis.
+    /// The cluster's genesis: its initial parameters, targets and policies.
     pub genesis: Genesis,
-    /// The first root.
+    /// The root of the first epoch.
     pub root: VerifiedRoot,
 }
 
-/// The one cluster.
+/// The test cluster that all fuzz targets share.
 pub static WORLD: LazyLock<World> = LazyLock::new(World::new);
 
 impl World {
@@ -56,26 +57,27 @@ impl World {
         Self { replicas, operators, agents, owners, genesis, root }
     }
 
-    /// The committee.
+    /// Returns the chain of roots, which contains only the first root.
     #[must_use]
     pub fn roots(&self) -> Roots {
         Roots::new(self.root.clone())
     }
 
-    /// The committee.
+    /// Returns the committee of the first epoch.
     #[must_use]
     pub fn committee(&self) -> &Committee {
         self.root.committee()
     }
 
-    /// The state before the first command.
+    /// Returns the initial replicated state, before any command is applied.
     #[must_use]
     pub fn state(&self) -> State {
         let operators = self.root.operators().clone();
         State::new(self.genesis.clone(), self.committee().clone(), operators).expect("the genesis is sound")
     }
 
-    /// A target of the genesis, or one that is not in it.
+    /// Returns the ID of the genesis target at this index. The index wraps around, and one value selects an
+    /// unknown target.
     #[must_use]
     pub fn target(&self, place: usize) -> TargetId {
         let known = self.genesis.targets.get(place % (self.genesis.targets.len() + 1));
@@ -83,13 +85,13 @@ impl World {
     }
 }
 
-/// A replica's place.
+/// Converts a number to a replica index, modulo the committee size.
 #[must_use]
 pub fn place(replica: usize) -> ReplicaIndex {
     ReplicaIndex::new(u16::try_from(replica % REPLICAS).expect("committees are small"))
 }
 
-/// An envelope's JSON with these signatures.
+/// Returns the JSON of an envelope that holds `body` and is signed by `signers`.
 #[must_use]
 pub fn sealed<'a>(
     document_type: &str,

@@ -1,8 +1,9 @@
-//! The corpora, replayed by the functions that libFuzzer calls, on the stable compiler: no panic, and no more memory
-//! than each target allows. A few thousand changed inputs follow from each corpus, always the same ones.
+//! Replays the corpora on stable Rust, through the functions that libFuzzer calls. No input may panic or
+//! exceed its target's memory limit. A few thousand deterministic mutations are also derived from each
+//! corpus.
 //!
-//! It reads `tests/fuzz/corpus` and changes nothing there. Invariant: one thread runs one input at a time, so that what is
-//! counted is the input's own.
+//! The test reads `tests/fuzz/corpus` and never writes to it. Invariant: one thread runs one input at a time,
+//! so all measured memory belongs to that input.
 
 use std::{
     fs,
@@ -19,17 +20,18 @@ use quorate_fuzz::{
 #[global_allocator]
 static ALLOCATOR: PeakAlloc = PeakAlloc;
 
-/// How many changed inputs follow from each file of a corpus; `QUORATE_CHANGED` says another number.
+/// The number of mutations derived from each corpus file. `QUORATE_CHANGED` overrides it.
 const CHANGED: u64 = 24;
 
-/// The most bytes of all corpora together: a clone of the repository stays small.
+/// The maximum total size of all corpora, which keeps a clone of the repository small.
 const MOST_CORPUS_BYTES: usize = 1024 * 1024;
 
 fn corpus() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus")
 }
 
-/// The committed inputs, and the seeds as they are written today: an encoding may have changed since.
+/// Returns the committed inputs and freshly generated seeds, because an encoding may have changed since the
+/// corpus was written.
 fn inputs(target: &Target, seeds: &[Seed]) -> Vec<(String, Vec<u8>)> {
     let entries = fs::read_dir(corpus().join(target.name)).expect("each target has a corpus");
     let mut paths: Vec<PathBuf> =
@@ -45,7 +47,7 @@ fn inputs(target: &Target, seeds: &[Seed]) -> Vec<(String, Vec<u8>)> {
     stored.chain(seeds).collect()
 }
 
-/// One test, because whatever ran beside it would be counted as well.
+/// Replays all corpora in a single test, because the memory of concurrent tests would be counted too.
 #[test]
 fn no_input_panics_or_takes_more_memory_than_its_bound() {
     let changed =
@@ -57,7 +59,7 @@ fn no_input_panics_or_takes_more_memory_than_its_bound() {
         assert!(inputs.len() >= 2, "{} has inputs", target.name);
         for (name, input) in inputs {
             bytes += input.len();
-            // Captured, and shown with a failure.
+            // The test harness captures this output and shows it on failure.
             println!("{name}");
             run_within_its_bound(target, &input, &ALLOCATOR);
             for round in 0..changed {
@@ -71,7 +73,7 @@ fn no_input_panics_or_takes_more_memory_than_its_bound() {
     assert!(bytes <= MOST_CORPUS_BYTES, "{bytes} bytes of corpora");
 }
 
-/// Bytes that depend on the input and the round alone.
+/// Returns pseudo-random bytes that depend only on the input and the round.
 fn noise(round: u64, input: &[u8]) -> Vec<u8> {
     let mut state = input
         .iter()

@@ -1,6 +1,8 @@
-//! Posts Prometheus remote write 1.0 requests to a receiver that `run` has started, and prints how many samples it sent.
+//! Posts Prometheus remote write 1.0 requests to a receiver that `run` has started, and prints the number of
+//! samples sent.
 //!
-//! Every receiver gets the same series and values; only the times differ. Invariant: any answer but a success ends it with an error.
+//! Every receiver gets the same series and values. Only the timestamps differ. Invariant: any non-success
+//! response makes the program exit with an error.
 
 use std::{
     thread,
@@ -11,30 +13,31 @@ use anyhow::{Result, ensure};
 use clap::Parser as _;
 use prost::Message as _;
 
-/// The most series that quorate takes from one source.
+/// The maximum number of series that quorate accepts from one source.
 const SERIES: usize = 10_000;
 const SERIES_PER_TARGET: usize = 1_000;
 const SERIES_PER_METRIC: usize = 20;
 const CONNECTIONS: usize = 2;
 
-/// Samples are dated ahead, because `quorate bench door` closes a window without a grace period.
+/// How far in the future samples are dated. This is needed because `quorate bench door` closes a window
+/// without a grace period.
 const AHEAD: Duration = Duration::from_secs(2);
 
-/// Posts 10,000 series, half gauges and half counters, over two connections
+/// Post 10,000 series, half gauges and half counters, over two connections
 #[derive(Debug, clap::Parser)]
 struct Arguments {
-    /// Where to post
+    /// URL of the remote write receiver
     url: String,
-    /// Labels of a series, with `__name__`
+    /// Number of labels per series, including `__name__`
     #[arg(long, value_parser = clap::value_parser!(u8).range(4..=12))]
     labels: u8,
-    /// Samples in a request, each of another series
+    /// Number of samples per request, each from a different series
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=5_000))]
     samples: u16,
-    /// How long to post; every series is sent at least once
+    /// How long to post, in seconds; every series is sent at least once
     #[arg(long)]
     seconds: u16,
-    /// The least time between two samples of a series, in milliseconds
+    /// Minimum interval between two samples of a series, in milliseconds
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     interval_ms: u16,
 }
@@ -73,7 +76,8 @@ fn main() -> Result<()> {
     let arguments = &Arguments::parse();
     let all: Vec<Series> = (0..SERIES).map(|number| series(number, arguments.labels.into())).collect();
     let samples: Result<usize> = thread::scope(|scope| {
-        // A series stays on one connection, as on one shard of a Prometheus, so its samples arrive in order.
+        // Each series uses one connection, like a Prometheus remote write shard, so its samples arrive in
+        // order.
         let connections: [_; CONNECTIONS] = std::array::from_fn(|shard| {
             let chunks = all.chunks(arguments.samples.into()).skip(shard).step_by(CONNECTIONS);
             let requests = chunks.map(|series| WriteRequest { series: series.to_vec() }).collect();
@@ -85,7 +89,7 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// The first four labels tell all series apart; the rest are typical of a scrape in Kubernetes.
+/// Builds one series. The first four labels make it unique, and the rest are typical of a Kubernetes scrape.
 fn series(number: usize, labels: usize) -> Series {
     let (target, metric) = (number / SERIES_PER_TARGET, number % SERIES_PER_TARGET / SERIES_PER_METRIC);
     let unit = if metric.is_multiple_of(2) { "seconds_total" } else { "ratio" };
@@ -118,7 +122,7 @@ fn post(arguments: &Arguments, mut requests: Vec<WriteRequest>) -> Result<usize>
         let time_ms = i64::try_from((began + AHEAD).as_millis())?;
         for request in &mut requests {
             for (place, Series { sample, .. }) in request.series.iter_mut().enumerate() {
-                // Half of the values are whole numbers, as counts are.
+                // Half of the values are integers, like real counts.
                 let step = if place.is_multiple_of(2) { f64::from(random.u8(..10)) } else { random.f64() };
                 *sample = Sample { value: sample.value + step, time_ms };
             }

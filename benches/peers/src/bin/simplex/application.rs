@@ -1,7 +1,8 @@
-//! What simplex leaves to its user: making, sending, checking and storing blocks.
+//! The application side of simplex: building, sending, verifying and storing blocks.
 //!
-//! It does the least that a run without faults needs: no mempool, no duplicate check, no fetching.
-//! Invariant: a replica votes for a block, its own too, only after hashing it and, without `--no-sync`, syncing it.
+//! It implements the minimum that a fault-free run needs: no mempool, no duplicate check and no block
+//! fetching. Invariant: a replica votes for a block, including one that it proposed, only after hashing it
+//! and, unless `--no-sync` is set, syncing it to disk.
 
 use std::{collections::BTreeMap, io, mem, time::Duration};
 
@@ -27,7 +28,7 @@ use crate::{
     store,
 };
 
-/// Something to do as soon as the blocks or the command that it needs are here.
+/// A task that runs as soon as the blocks or the command that it needs have arrived.
 enum Job {
     Propose { parent: Digest, answer: Box<dyn FnOnce(Digest) + Send> },
     Vote { block: Digest, answer: Box<dyn FnOnce(Header) + Send> },
@@ -51,12 +52,13 @@ pub struct Application<S> {
     blocks: BTreeMap<Digest, (Header, usize)>,
     synced: usize,
     finalised_height: u64,
-    /// How many commands a leader generates; `None` when it waits for a submitted one.
+    /// The number of commands that a leader generates per block, or `None` if it waits for a submitted
+    /// command.
     commands_per_block: Option<usize>,
-    /// The last submitted command. One is under way at a time, so the n-th belongs at height n.
+    /// The last submitted command. Only one is in flight at a time, so the n-th command belongs at height n.
     submitted: Submitted,
     random: fastrand::Rng,
-    /// At replica 0.
+    /// The throughput and latency meter. Only replica 0 has one.
     meter: Option<Meter>,
 }
 
@@ -69,7 +71,8 @@ struct Submitted {
 
 impl<S: Sender> Application<S> {
     pub fn new(arguments: &Arguments, block_sender: S, command_sender: S) -> Result<(Self, Mailbox)> {
-        // Bounded by the engine, which is only a few views ahead of its answers.
+        // The channel is bounded in practice, because the engine runs only a few views ahead of the
+        // application's responses.
         let (sender, events) = mpsc::unbounded_channel();
         let mailbox = Mailbox { events: sender.clone(), leaders: arguments.leaders };
         let report = move |synced| _ = sender.send(Event::Synced(synced));
@@ -114,7 +117,7 @@ impl<S: Sender> Application<S> {
         }
     }
 
-    /// Does a job, or puts it back to wait.
+    /// Runs a job, or requeues it if its inputs have not arrived.
     fn attempt(&mut self, job: Job) -> Result<()> {
         match job {
             Job::Propose { parent, answer } if let Some(bytes) = self.build(parent) => {
@@ -165,7 +168,8 @@ impl<S: Sender> Application<S> {
         (position <= self.synced).then_some(header)
     }
 
-    /// The blocks that become final with `tip`, newest first; `None` until all have arrived.
+    /// Returns the blocks that become final with `tip`, newest first, or `None` until all of them have
+    /// arrived.
     fn unfinalised_chain(&self, mut tip: Digest) -> Option<Vec<Header>> {
         let mut chain = Vec::new();
         loop {
@@ -200,7 +204,8 @@ fn broadcast(sender: &mut impl Sender, message: &Bytes, peers: usize) -> Result<
     Ok(())
 }
 
-/// The application as the engine sees it. An answer that the engine no longer waits for is dropped.
+/// The handle through which the engine calls the application. A response is dropped if the engine no longer
+/// waits for it.
 #[derive(Clone)]
 pub struct Mailbox {
     events: mpsc::UnboundedSender<Event>,
@@ -252,7 +257,8 @@ impl Relay for Mailbox {
     type PublicKey = PublicKey;
     type Plan = Plan<PublicKey>;
 
-    /// The block left when it was built, so that the leader's sync overlaps with those of the others.
+    /// Does nothing. The block was sent when it was built, so that the leader's disk sync overlaps with those
+    /// of the other replicas.
     fn broadcast(&mut self, _: Digest, _: Self::Plan) -> Feedback {
         Feedback::Ok
     }

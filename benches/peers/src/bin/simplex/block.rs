@@ -1,6 +1,6 @@
-//! A block's bytes: its parent's digest, its height, its creation time, then commands of a fixed size.
+//! The block encoding: the parent's digest, the height, the creation time, and then fixed-size commands.
 //!
-//! Nothing decodes a command. Invariant: a block is named by the SHA-256 of all its bytes.
+//! Commands are never decoded. Invariant: a block is identified by the SHA-256 of all its bytes.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -16,13 +16,13 @@ pub const GENESIS: Digest = Digest([0; 32]);
 pub struct Header {
     pub parent: Digest,
     pub height: u64,
-    /// By [`now`].
+    /// The creation time, as returned by [`now`].
     pub created: Duration,
     pub commands: usize,
 }
 
 impl Header {
-    /// A block with this header, whose commands `fill` writes in place.
+    /// Encodes a block with this header. `fill` writes the commands directly into the buffer.
     pub fn encode(&self, fill: impl FnOnce(&mut [u8])) -> Bytes {
         let created = self.created.as_nanos().to_le_bytes();
         let mut bytes = [&self.parent.0[..], &self.height.to_le_bytes(), &created].concat();
@@ -45,7 +45,7 @@ impl Header {
     }
 }
 
-/// The wall clock, which all four processes share.
+/// Returns the wall-clock time, which all four processes share.
 pub fn now() -> Duration {
     UNIX_EPOCH.elapsed().expect("the clock is past 1970")
 }

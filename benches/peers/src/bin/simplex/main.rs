@@ -1,7 +1,7 @@
-//! One replica of commonware's simplex. `run` starts four and reads what the first one prints.
+//! One replica of commonware's simplex. `run` starts four and reads the output of the first.
 //!
-//! This file configures commonware's runtime, network and engine; `application` supplies the blocks.
-//! Invariant: the process ends when its standard input closes.
+//! This file configures commonware's runtime, network and engine, and `application` supplies the blocks.
+//! Invariant: the process exits when its standard input closes.
 
 mod application;
 mod block;
@@ -51,48 +51,49 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc::new(mimalloc::Config:
 
 const NAMESPACE: &[u8] = b"quorate-peers";
 
-/// Above the largest block that `--commands` allows.
+/// The message size limit, which exceeds the largest block that `--commands` allows.
 const MAX_MESSAGE_BYTES: u32 = 33 << 20;
 
-/// No replica fails here, so no timer should ever fire.
+/// The base timeout. No replica fails in this benchmark, so no timer should ever fire.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One replica of commonware's simplex on loopback
+/// Run one replica of commonware's simplex on the loopback interface
 #[derive(Clone, Debug, clap::Parser)]
 struct Arguments {
-    /// This replica's index in --ports; replica 0 measures
+    /// This replica's index in --ports; replica 0 takes the measurements
     #[arg(long)]
     place: u8,
     /// The ports of all replicas
     #[arg(long, value_delimiter = ',', required = true)]
     ports: Vec<u16>,
-    /// An empty folder for the journal and the blocks
+    /// An empty directory for the journal and the blocks
     #[arg(long)]
     dir: PathBuf,
-    /// Commands that a leader generates for each block; without it, replica 0 submits one at a time
+    /// Number of commands that a leader generates per block; if omitted, replica 0 submits one command at a
+    /// time
     #[arg(long)]
     commands: Option<u16>,
     /// Do not write blocks to disk; the engine still syncs its journal of votes
     #[arg(long)]
     no_sync: bool,
-    /// How leaders follow one another
+    /// Leader rotation strategy
     #[arg(long)]
     leaders: Leaders,
-    /// Worker threads of the runtime
+    /// Number of runtime worker threads
     #[arg(long)]
     workers: NonZeroUsize,
-    /// How long to measure, after warming up
+    /// How long to measure after the warm-up, in seconds
     #[arg(long)]
     seconds: u16,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Leaders {
-    /// A new leader in each view, who waits for the parent's certificate
+    /// A new leader in each view, which waits for the parent's certificate
     Rotating,
-    /// A new leader in each view, who proposes before the parent is certified
+    /// A new leader in each view, which proposes before the parent is certified
     Pipelined,
-    /// One leader for 16 views, and votes up to two views ahead
+    /// One leader for 16 views, with votes up to two views ahead
     Stable,
 }
 
@@ -124,7 +125,7 @@ async fn replica(context: runtime::Context, arguments: Arguments) -> Result<()> 
     let (mut network, mut oracle) = lookup::Network::new(context.child("network"), config);
     ensure!(oracle.track(0, Map::from_iter_dedup(keys.clone().zip(addresses))).accepted(), "no network");
 
-    // A rate that is never reached. The burst sizes the mailboxes.
+    // The rate limit is never reached. The burst determines the size of the mailboxes.
     let quota = Quota::per_second(NZU32!(1_000_000)).allow_burst(NZU32!(256));
     let [votes, certificates, resolver, blocks, commands, probes] =
         [0, 1, 2, 3, 4, 5].map(|channel| network.register(channel, quota));
@@ -165,8 +166,11 @@ async fn replica(context: runtime::Context, arguments: Arguments) -> Result<()> 
     }
 }
 
-/// Nobody fetches a missed block, so all links must be up before the first is sent. Only a message from the peer proves a link:
-/// when two replicas dial each other at once, a connection can look open and then be dropped.
+/// Waits until every link is up. This must happen before the first block is sent, because missed blocks are
+/// never fetched.
+///
+/// Only a message from the peer proves that a link works: when two replicas dial each other at once, a
+/// connection can look open and then be dropped.
 async fn wait_for_links((mut sender, mut receiver): (impl Sender, impl Receiver), peers: usize) {
     let mut heard = BTreeSet::new();
     while sender.send(Recipients::All, vec![0_u8], false).len() < peers || heard.len() < peers {
@@ -191,7 +195,7 @@ fn network_config(
         MAX_MESSAGE_BYTES,
         NZUsize!(1024),
     );
-    // The defaults take seconds to link four replicas.
+    // With the defaults, four replicas take seconds to connect.
     config.dial_frequency = Duration::from_millis(50);
     config.peer_connection_cooldown = Duration::from_millis(100);
     config

@@ -1,6 +1,6 @@
-//! Counts finalised blocks, and prints a line of JSON when the measurement begins and when it ends.
+//! Counts finalised blocks, and prints a line of JSON when the measurement starts and when it stops.
 //!
-//! Invariant: both happen at a finalisation, so the measured time holds whole blocks.
+//! Invariant: it starts and stops when a block is finalised, so the measured period covers whole blocks.
 
 use std::time::Duration;
 
@@ -8,14 +8,15 @@ use serde_json::json;
 
 use crate::block::now;
 
-/// The same as in `quorate bench consensus`.
+/// The warm-up period, which matches that of `quorate bench consensus`.
 const WARM_UP: Duration = Duration::from_secs(2);
 
 pub struct Meter {
     length: Duration,
     phase: Phase,
     commands: usize,
-    /// One for each block. All blocks have the same size, so their quantiles are those of the commands.
+    /// The latency of each block. All blocks have the same size, so block and command latencies have the same
+    /// quantiles.
     latencies: Vec<Duration>,
 }
 
@@ -55,7 +56,7 @@ impl Meter {
         }
     }
 
-    /// Uses the field names and the nearest-rank quantiles of `quorate bench consensus`.
+    /// Prints the results, with the field names and the nearest-rank quantiles of `quorate bench consensus`.
     fn print(&mut self, elapsed: Duration) {
         self.latencies.sort_unstable();
         let blocks = self.latencies.len();

@@ -1,6 +1,6 @@
-//! Appends blocks to one file, on a thread of its own, with one `fdatasync` for all that are waiting.
+//! Appends blocks to one file on a dedicated thread, with one `fdatasync` for all queued blocks.
 //!
-//! It has no index and no checksums. Invariant: a block is reported only after it is synced.
+//! The file has no index and no checksums. Invariant: a block is reported only after it is synced.
 
 use std::{
     fs::File,
