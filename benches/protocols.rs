@@ -89,7 +89,7 @@ fn agree(
 }
 
 /// Prints a table of all protocols, committee sizes and behaviours.
-#[expect(clippy::print_stdout, reason = "a benchmark tells its figures")]
+#[expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 fn compare() -> Result<(), Box<dyn Error>> {
     let near = Conditions { delay: Millis::new(1), ..WIDE };
     for protocol in Protocol::ALL {
@@ -120,7 +120,7 @@ fn compare() -> Result<(), Box<dyn Error>> {
 
 /// Prints the benefit of the response that each threat level recommends. Late replicas choose, for the given
 /// timer, the delay that is worst for the median.
-#[expect(clippy::print_stdout, reason = "a benchmark tells its figures")]
+#[expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 fn under_attack() -> Result<(), Box<dyn Error>> {
     let late = |delays: &[u64]| delays.iter().map(|ms| Behaviour::Late(Millis::new(*ms))).collect();
     println!(
@@ -155,7 +155,7 @@ fn under_attack() -> Result<(), Box<dyn Error>> {
 #[expect(
     clippy::print_stdout,
     clippy::disallowed_methods,
-    reason = "a benchmark measures and tells its figures"
+    reason = "a benchmark measures time and prints its results"
 )]
 fn time(what: &str, times: usize, mut run: impl FnMut()) {
     let mut taken = Durations::default();
@@ -192,10 +192,10 @@ fn processor_time() -> Result<(), Box<dyn Error>> {
     for protocol in Protocol::ALL {
         let mut committee = LocalCommittee::new(protocol, 4, Conditions::CALM, 1)?;
         let mut number = 0;
-        time(&format!("a lone command at all four replicas, {}", protocol.name()), 200, || {
+        time(&format!("a single command on all four replicas, {}", protocol.name()), 200, || {
             number += 1;
-            let command = command(number).expect("it is small");
-            committee.agree(ReplicaIndex::new(0), &command).expect("nothing is lost");
+            let command = command(number).expect("the command is within the size limit");
+            committee.agree(ReplicaIndex::new(0), &command).expect("the network loses no messages");
         });
     }
     let file = PolicyFile::parse("the example", POLICY_EXAMPLE)?;

@@ -11,7 +11,7 @@ fn main() -> anyhow::Result<()> {
     let all = arguments.next_if(|argument| argument == "--all").is_some();
     let mut paths = arguments.map(PathBuf::from);
     let (Some(folder), Some(file), None) = (paths.next(), paths.next(), paths.next()) else {
-        anyhow::bail!("usage: pack_recording [--all] FOLDER FILE");
+        anyhow::bail!("usage: pack_recording [--all] DIRECTORY FILE");
     };
     let mut requests = recordings::read(&folder)?;
     requests.retain(|request| all || request.is_metrics());

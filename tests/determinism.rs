@@ -65,7 +65,7 @@ fn generated_latency() -> Recording {
     let mut noise = || {
         // Knuth's MMIX linear congruential generator.
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        u32::try_from(state >> 33).expect("it has 31 bits") % 3_000
+        u32::try_from(state >> 33).expect("the value has 31 bits") % 3_000
     };
     let row = |window: u32| {
         let usual = 40_000 + 7 * (window % 288).abs_diff(144) + noise() + noise() + noise();
@@ -89,7 +89,7 @@ fn column(header: &str) -> Sample {
     let kind = match words.next() {
         Some("counter") => SampleKind::Counter,
         Some("gauge") => SampleKind::Gauge,
-        other => panic!("{other:?} is not a kind"),
+        other => panic!("{other:?} is not a sample kind"),
     };
     let name = words.next().expect("a name").to_owned();
     let attributes = words.map(|word| {
@@ -104,7 +104,7 @@ impl Plant for Recording {
     fn step(&mut self, order: &Order, _: Span) -> Result<PlantAnswer, PlantFailure> {
         let (time, row) = (self.next / self.rows.len(), self.next % self.rows.len());
         self.next += 1;
-        let before = f64::from(u32::try_from(time).expect("a few times"));
+        let before = f64::from(u32::try_from(time).expect("the repetition count fits in u32"));
         let sample = |(place, value): (usize, &Option<f64>)| {
             let column = &self.columns[place];
             let rise = if column.kind == SampleKind::Counter { before * self.rise(place) } else { 0.0 };
@@ -274,7 +274,7 @@ fn check(
         Event::Answered(..) => {}
     };
     let finished =
-        quorate_backtest::run(genesis, settings, &mut recording, &mut watch).expect("the settings are sound");
+        quorate_backtest::run(genesis, settings, &mut recording, &mut watch).expect("the settings are valid");
     let digest = Digest::of_value(&(findings_digest, finished.digest)).to_string()[..23].to_owned();
     let counts: Vec<String> = counts.iter().map(|(symptom, count)| format!("{count} {symptom}")).collect();
     let totals = format!("{} plans; {}", finished.plans, counts.join(", "));

@@ -120,7 +120,7 @@ impl Engine {
 }
 
 async fn acquire(turns: &Arc<Semaphore>) -> OwnedSemaphorePermit {
-    Arc::clone(turns).acquire_owned().await.expect("nobody closes it")
+    Arc::clone(turns).acquire_owned().await.expect("the semaphore is never closed")
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ pub enum AgentError {
     #[error(transparent)]
     State(#[from] StateFileError),
     /// A signed document could not be saved.
-    #[error("cannot keep {}", path.display())]
+    #[error("cannot save {}", path.display())]
     Envelopes {
         /// The path that could not be written.
         path: PathBuf,
@@ -24,8 +24,8 @@ pub enum AgentError {
     /// Two certified documents contradict each other, so more replicas are Byzantine than the committee
     /// tolerates.
     #[error(
-        "the quorum signed two documents with one number; both are kept in {} as contradiction {contradiction}, \
-         and nothing more is applied",
+        "the quorum signed two different documents with the same sequence number; both are saved in {} \
+         as contradiction {contradiction}, and no further plans are applied",
         folder.display()
     )]
     Equivocation {
@@ -35,6 +35,6 @@ pub enum AgentError {
         folder: PathBuf,
     },
     /// The receiver of the agent's events was dropped.
-    #[error("nothing reads the agent's events")]
+    #[error("the agent's event channel is closed")]
     Unheard,
 }

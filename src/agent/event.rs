@@ -213,19 +213,22 @@ impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Started { target, replicas, needed } => {
-                write!(f, "agent of {target}: asking {replicas} replicas, acting once {needed} have answered")
+                write!(
+                    f,
+                    "agent of {target}: polling {replicas} replicas, acting once {needed} have responded"
+                )
             }
             Self::Serving { targets, others, unmatched } => serving(f, *targets, *others, unmatched),
             Self::NotServed { error } => write!(f, "not served: {error}"),
             Self::Warning { message } => write!(f, "warning: {message}"),
             Self::Answers { answered, needed } => {
-                write!(f, "{answered} replicas answer, {needed} are needed")
+                write!(f, "{answered} replicas are responding, {needed} are needed")
             }
             Self::ReplicaFault { replica, kind, count, why } => {
-                write!(f, "{replica}: {kind}, {count} so far: {why}")
+                write!(f, "{replica}: {kind} ({count} so far): {why}")
             }
-            Self::NextEpoch { epoch } => write!(f, "epoch {epoch} has begun: following its root"),
-            Self::DocumentRefused { why } => write!(f, "refused a document of the quorum: {why}"),
+            Self::NextEpoch { epoch } => write!(f, "epoch {epoch} has started: switching to its root"),
+            Self::DocumentRefused { why } => write!(f, "rejected a document signed by the quorum: {why}"),
             Self::Verified { seq, signers, replicas, head } => {
                 write!(
                     f,
@@ -246,9 +249,9 @@ impl fmt::Display for Event {
             Self::TakenBack { seq, why, state } => {
                 let why = match why {
                     TakenBack::Stale => "heads are stale",
-                    TakenBack::LandedElsewhere => "the target ended up in another state",
+                    TakenBack::LandedElsewhere => "the target ended up in an unexpected state",
                 };
-                write!(f, "took plan {seq} back because {why}: the target has {}", state)
+                write!(f, "rolled back plan {seq} because {why}: the target's state is now {}", state)
             }
             Self::Moved { seq, before, state } => {
                 write!(f, "someone else has changed the target since plan {seq}: {before} -> {state}")
@@ -262,15 +265,17 @@ impl fmt::Display for Event {
                     "receipt accepted by {replicas} replicas, {needed} are needed; trying again ({error})"
                 )
             }
-            Self::DoneInPart { seq } => write!(f, "plan {seq} was applied only in part, and that part stays"),
+            Self::DoneInPart { seq } => {
+                write!(f, "plan {seq} was only partly applied; the applied part is not rolled back")
+            }
             Self::ReceiptLost { lost } => {
-                write!(f, "too many receipts are waiting: dropped the oldest ({lost} so far)")
+                write!(f, "too many unsent receipts: dropped the oldest ({lost} dropped so far)")
             }
             Self::Idle { why } => f.write_str(why),
             Self::Equivocation { contradiction, folder } => write!(
                 f,
-                "stopping: the quorum signed two documents with one number (contradiction {contradiction}, kept \
-                 in {})",
+                "stopping: the quorum signed two different documents with the same sequence number \
+                 (contradiction {contradiction}, saved in {})",
                 folder.display()
             ),
         }
@@ -279,25 +284,25 @@ impl fmt::Display for Event {
 
 fn serving(f: &mut fmt::Formatter<'_>, targets: usize, others: usize, unmatched: &[String]) -> fmt::Result {
     if targets + others == 0 {
-        return f.write_str("waiting for heads, which name the targets");
+        return f.write_str("waiting for the first heads, which list the targets");
     }
     write!(f, "serving {targets} of {} targets", targets + others)?;
     match unmatched {
         [] => Ok(()),
         [first, second, _, _, ..] => {
-            write!(f, "; none matches {first}, {second} and {} more", unmatched.len() - 2)
+            write!(f, "; no target matches {first}, {second} and {} more patterns", unmatched.len() - 2)
         }
-        few => write!(f, "; none matches {}", few.join(", ")),
+        few => write!(f, "; no target matches {}", few.join(", ")),
     }
 }
 
 const fn refusal(why: Refusal) -> &'static str {
     match why {
         Refusal::Expired => "it has expired",
-        Refusal::Precondition => "the target is not in the state that the plan starts from",
+        Refusal::Precondition => "the target is not in the state that the plan requires as its precondition",
         Refusal::TargetFailed => "the target could not be read or changed",
-        Refusal::Limits => "it breaks the limits it carries",
-        Refusal::Contradiction => "the quorum signed two documents with one number",
+        Refusal::Limits => "it violates its own limits",
+        Refusal::Contradiction => "the quorum signed two different documents with the same sequence number",
     }
 }
 

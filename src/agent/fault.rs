@@ -73,16 +73,16 @@ impl FaultKind {
 impl fmt::Display for FaultKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Unreachable => "no answer",
-            Self::Slow => "too slow",
-            Self::TooLarge => "answer too large",
-            Self::Status => "wrong status",
-            Self::Malformed => "malformed answer",
-            Self::Uncertified => "document that does not verify",
-            Self::Foreign => "document about something else",
-            Self::OldHead => "old head",
-            Self::OtherEpoch => "head of another epoch",
-            Self::NoPlan => "no plan",
+            Self::Unreachable => "no response",
+            Self::Slow => "response timed out",
+            Self::TooLarge => "response too large",
+            Self::Status => "unexpected HTTP status",
+            Self::Malformed => "malformed response",
+            Self::Uncertified => "document failed verification",
+            Self::Foreign => "unrelated document",
+            Self::OldHead => "outdated head",
+            Self::OtherEpoch => "head from another epoch",
+            Self::NoPlan => "missing plan",
             Self::Contradiction => "contradiction",
         })
     }

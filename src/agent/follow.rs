@@ -159,7 +159,8 @@ impl Follower {
             return common.contradict(*proof).map(|()| false);
         }
         if let (true, Wanted::Target { target, shard, .. }) = (signs.is_wrong_guess, &self.wanted) {
-            let why = format!("shard {shard} has no target {target}: waiting for a head that names it");
+            let why =
+                format!("shard {shard} does not contain target {target}: waiting for a head that lists it");
             self.wanted = Wanted::Search(target.clone());
             return common.tell(None, Event::Idle { why }).await.map(|()| true);
         }
@@ -325,10 +326,7 @@ impl Admitting<'_> {
             };
             let Head { shard, number, .. } = *head.document();
             if last.replace(shard) >= Some(shard) {
-                return Admission::Refused(Fault::new(
-                    FaultKind::Malformed,
-                    "heads are not in the order of shards",
-                ));
+                return Admission::Refused(Fault::new(FaultKind::Malformed, "heads are not sorted by shard"));
             }
             if !self.asked.shards.has(shard) {
                 break;

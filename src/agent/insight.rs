@@ -126,10 +126,10 @@ impl Insight {
         let answering = replicas.iter().filter(|replica| !replica.is_away()).count();
         let mut reasons = Vec::new();
         if answering < *needed {
-            reasons.push(format!("{answering} replicas answer, {needed} are needed"));
+            reasons.push(format!("{answering} replicas are responding, {needed} are needed"));
         }
         if targets.is_empty() {
-            reasons.push("no head has named one of its targets".to_owned());
+            reasons.push("no head has listed any of the agent's targets yet".to_owned());
         }
         for (engine, trouble) in engines.iter().filter_map(|(name, engine)| Some((name, trouble(engine)?))) {
             reasons.push(match target {
@@ -209,10 +209,22 @@ impl Collector for Figures {
         let status = self.0.status();
         let failing = status.targets.values().filter(|line| line.trouble.is_some()).count();
         for (name, help, value) in [
-            ("agent_ready", "1 while enough replicas and the target answer", u64::from(status.ready)),
-            ("agent_plan", "The newest plan by which the target is what it is", status.plan.number()),
-            ("agent_targets", "The agent's targets", status.targets.len() as u64),
-            ("agent_targets_failing", "Those that cannot be read or served", failing as u64),
+            (
+                "agent_ready",
+                "1 if enough replicas and the target are responding, otherwise 0",
+                u64::from(status.ready),
+            ),
+            (
+                "agent_plan",
+                "Sequence number of the latest plan that is in effect on the target",
+                status.plan.number(),
+            ),
+            (
+                "agent_targets",
+                "Number of targets that the agent is responsible for",
+                status.targets.len() as u64,
+            ),
+            ("agent_targets_failing", "Number of targets that cannot be read or served", failing as u64),
         ] {
             let gauge = ConstGauge::new(value);
             gauge.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
@@ -240,14 +252,17 @@ mod tests {
         let state = DesiredState::Slots { slots: 3 };
         insight.note(&target(), &Event::AlreadyThere { seq: CycleNumber::new(7), state });
         insight.note(&target(), &Event::Idle { why: "up to date".to_owned() });
-        let fails = |edge: &SharedEdge| edge.begin().expect("it may").failed("it is away", None);
+        let fails = |edge: &SharedEdge| {
+            edge.begin().expect("the circuit breaker allows an attempt").failed("it is down", None)
+        };
         fails(&insight.0.replicas[0]);
         assert_eq!(ask(&insight, "/readyz").await, (200, r#"{"ready":true,"reasons":[]}"#.to_owned()));
         fails(&insight.0.replicas[1]);
         fails(insight.targets()[&target()].1.as_ref().expect("it was added"));
         let (status, body) = ask(&insight, "/readyz").await;
         assert_eq!(status, 503);
-        let reasons = ["1 replicas answer, 2 are needed", "the target cannot be read or changed: it is away"];
+        let reasons =
+            ["1 replicas are responding, 2 are needed", "the target cannot be read or changed: it is down"];
         assert!(reasons.iter().all(|reason| body.contains(reason)), "{body}");
         assert_eq!(ask(&insight, "/livez").await.0, 200);
         let (_, status) = ask(&insight, "/v1/status").await;

@@ -105,13 +105,13 @@ struct Peer {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplicasError {
     /// An address is listed twice, so one replica would count as two.
-    #[error("replica {0} is given twice")]
+    #[error("replica {0} is listed twice")]
     Twice(String),
     /// An address is not a valid URL.
-    #[error("{0:?} is not an address of a replica, such as https://10.0.0.1:8100")]
+    #[error("{0:?} is not a valid replica address; use a URL such as https://10.0.0.1:8100")]
     Address(String),
     /// There are too few addresses for the committee.
-    #[error("{got} replicas are given, but with this root at least {needed} must answer")]
+    #[error("only {got} replicas are configured, but this root requires responses from at least {needed}")]
     TooFew {
         /// The number of addresses given.
         got: usize,
@@ -437,11 +437,11 @@ impl Replicas {
                 Some(Ok(plan)) => round.accepted.push(plan),
                 Some(Err(fault)) => round.faults.push((address, fault)),
                 None if plans.is_empty() => {
-                    let why = format_args!("it does not have plan {seq}");
+                    let why = format_args!("the replica does not have plan {seq}");
                     round.faults.push((address, Fault::new(FaultKind::NoPlan, why)));
                 }
                 None => {
-                    let why = format_args!("it sends other plans than {seq}");
+                    let why = format_args!("the replica sent other plans instead of plan {seq}");
                     round.faults.push((address, Fault::new(FaultKind::Foreign, why)));
                 }
             }

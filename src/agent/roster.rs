@@ -161,18 +161,24 @@ impl RosterTask<'_> {
                 ));
             }
             if common.scope == Scope::Many && view.shards.values().any(|known| known.roster.is_unsupported) {
-                warnings.push("the replicas are too old to confirm owners and keys, so targets are served by name alone; upgrade them".to_owned());
+                warnings.push(
+                    "the replicas are too old to confirm target owners and agent keys, so targets are \
+                     served by name alone; upgrade the replicas"
+                        .to_owned(),
+                );
             }
         }
         if self.is_outdated {
             warnings.push(
-                "the replicas no longer confirm owners and keys, so new targets are not served; upgrade them"
+                "the replicas no longer confirm target owners and agent keys, so new targets are not \
+                 served; upgrade the replicas"
                     .to_owned(),
             );
         }
         if self.failures >= WARN_AFTER {
             warnings.push(
-                "the replicas have not confirmed the targets' owners and keys; new plans wait for that"
+                "the replicas have not confirmed the target owners and agent keys; new plans are not \
+                 applied until they do"
                     .to_owned(),
             );
         }

@@ -40,7 +40,7 @@ const LOCK: &str = "lock";
 #[derive(Debug, thiserror::Error)]
 pub enum StateFileError {
     /// The state directory cannot be used.
-    #[error("cannot use the state folder {}", path.display())]
+    #[error("cannot use the state directory {}", path.display())]
     Folder {
         /// The path of the state directory.
         path: PathBuf,
@@ -49,10 +49,10 @@ pub enum StateFileError {
         source: io::Error,
     },
     /// Another agent holds the lock on the state directory.
-    #[error("another agent uses the state folder {}", .0.display())]
+    #[error("another agent is using the state directory {}", .0.display())]
     Taken(PathBuf),
     /// The state directory was written with `--target` and is opened with `--config`, or the other way round.
-    #[error("{} is the state folder of an agent {belongs_to}", path.display())]
+    #[error("{} is the state directory of an agent {belongs_to}", path.display())]
     OtherAgent {
         /// The path of the state directory.
         path: PathBuf,
@@ -61,7 +61,8 @@ pub enum StateFileError {
     },
     /// A state file failed its checksum.
     #[error(
-        "the agent's state in {} is damaged, so it is unknown which plans were applied; nothing is done",
+        "the agent's state in {} is damaged, so it is unknown which plans were applied; the agent will \
+         not apply any plans",
         .0.display()
     )]
     Damaged(PathBuf),
@@ -74,7 +75,7 @@ pub enum StateFileError {
         error: StateError,
     },
     /// The saved chain of roots cannot be used.
-    #[error("{}: {error}; remove it, and the agent follows the roots anew", path.display())]
+    #[error("{}: {error}; delete this file, and the agent will fetch the roots again", path.display())]
     Roots {
         /// The path of the roots file.
         path: PathBuf,
@@ -110,7 +111,7 @@ impl StateFile {
         if folder.join(HEADS).is_dir() && folder.join(TARGETS).is_dir() {
             return Err(StateFileError::OtherAgent {
                 path: folder.to_owned(),
-                belongs_to: "of many targets",
+                belongs_to: "with many targets",
             });
         }
         let folder = StateFolder::lock(folder, pinned)?;
@@ -146,7 +147,10 @@ impl StateFolder {
     /// Returns [`StateFileError`] if the directory is locked by another agent or cannot be used.
     pub fn open(folder: &Path, pinned: &VerifiedRoot) -> Result<Self, StateFileError> {
         if folder.join(STATE).is_file() {
-            return Err(StateFileError::OtherAgent { path: folder.to_owned(), belongs_to: "of one target" });
+            return Err(StateFileError::OtherAgent {
+                path: folder.to_owned(),
+                belongs_to: "with a single target",
+            });
         }
         let locked = Self::lock(folder, pinned)?;
         let made = [TARGETS, HEADS].iter().try_for_each(|name| fs::create_dir_all(folder.join(name)));
@@ -208,7 +212,7 @@ impl StateFolder {
         if marks.iter().filter_map(HeadMark::head).any(|head| head.cluster != cluster) {
             return Err(StateFileError::OtherAgent {
                 path: self.paths.0.clone(),
-                belongs_to: "of another cluster",
+                belongs_to: "in another cluster",
             });
         }
         Ok(marks)
@@ -343,7 +347,7 @@ fn known_roots(folder: &Path, pinned: &VerifiedRoot) -> Result<Roots, StateFileE
     };
     let envelopes: Vec<Envelope> = from_strict_json(&text).map_err(|error| refused(error.to_string()))?;
     let mut envelopes = envelopes.iter().map(Envelope::to_json);
-    let first = envelopes.next().ok_or_else(|| refused("it is empty".to_owned()))?;
+    let first = envelopes.next().ok_or_else(|| refused("the file is empty".to_owned()))?;
     let mut roots = Roots::new(VerifiedRoot::pinned(&first).map_err(|error| refused(error.to_string()))?);
     for next in envelopes {
         roots.follow(&next).map_err(|error| refused(error.to_string()))?;
@@ -358,7 +362,7 @@ fn known_roots(folder: &Path, pinned: &VerifiedRoot) -> Result<Roots, StateFileE
         roots.push(pinned.clone());
         return Ok(roots);
     }
-    Err(refused("the pinned root is not among those that it tells of".to_owned()))
+    Err(refused("the pinned root is not among the roots in this file".to_owned()))
 }
 
 fn checked(bytes: &[u8]) -> Option<&[u8]> {
@@ -388,19 +392,19 @@ mod tests {
 
     #[test]
     fn what_was_saved_is_there_after_a_restart() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let folder = folder.path().join("made/on/demand");
         let (file, mut state) = open(&folder).expect("it is new");
         state.raise_head(&certified_head(&head(7, Mode::Act)));
         state.begin(certified_plan(&plan()), DesiredState::Slots { slots: 3 }, Aim::Desired);
-        file.save(&state).expect("the folder is writable");
+        file.save(&state).expect("the directory is writable");
         drop(file);
         assert_eq!(open(&folder).expect("it was saved").1, state);
     }
 
     #[test]
     fn roots_that_were_followed_are_known_after_a_restart_and_go_with_every_root_that_is_pinned() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let signed = |root: &Root| seal(ROOT_TYPE, root.to_bytes(), &owner_keys());
         let second = signed(&next_root());
         let third = Root { epoch: Epoch::new(3), prev: Digest::of(&next_root().to_bytes()), ..next_root() };
@@ -413,13 +417,13 @@ mod tests {
         let (mut file, _) = open(folder.path()).expect("it is new");
         assert!(
             matches!(file.0.follow(&signed(&third)), Err(StateFileError::Roots { .. })),
-            "one is left out"
+            "skipping an epoch must fail"
         );
         file.0.follow(&second).expect("it follows the first");
         drop(file);
         let pinned = |envelope: &[u8]| VerifiedRoot::pinned(envelope).expect("its owners have signed it");
         assert_eq!(epochs(&verified_root()).expect("it is known"), [2, 1]);
-        assert_eq!(epochs(&pinned(&second)).expect("so is this one"), [2, 1]);
+        assert_eq!(epochs(&pinned(&second)).expect("the second root is in the chain too"), [2, 1]);
         // A later root that is pinned manually works even if no replica serves the roots in between.
         assert_eq!(epochs(&pinned(&signed(&third))).expect("it is newer"), [3, 2, 1]);
 
@@ -429,7 +433,7 @@ mod tests {
 
     #[test]
     fn a_second_agent_is_kept_away() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let first = open(folder.path()).expect("it is new");
         assert!(matches!(open(folder.path()), Err(StateFileError::Taken(_))));
         drop(first);
@@ -438,29 +442,29 @@ mod tests {
 
     #[test]
     fn a_damaged_state_is_refused_at_every_byte() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let (file, state) = open(folder.path()).expect("it is new");
-        file.save(&state).expect("the folder is writable");
+        file.save(&state).expect("the directory is writable");
         drop(file);
         let path = folder.path().join("state");
         let whole = fs::read(&path).expect("it was saved");
         for place in 0..whole.len() {
             let mut damaged = whole.clone();
             damaged[place] ^= 1;
-            fs::write(&path, &damaged).expect("the folder is writable");
+            fs::write(&path, &damaged).expect("the directory is writable");
             assert!(matches!(open(folder.path()), Err(StateFileError::Damaged(_))), "byte {place}");
         }
         for length in 0..whole.len() {
-            fs::write(&path, &whole[..length]).expect("the folder is writable");
+            fs::write(&path, &whole[..length]).expect("the directory is writable");
             assert!(matches!(open(folder.path()), Err(StateFileError::Damaged(_))), "{length} bytes");
         }
     }
 
     #[test]
     fn the_state_of_another_target_is_refused() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let (file, state) = open(folder.path()).expect("it is new");
-        file.save(&state).expect("the folder is writable");
+        file.save(&state).expect("the directory is writable");
         drop(file);
         let other = TargetId::new("other").expect("a valid name");
         let opened = StateFile::open(folder.path(), &verified_root(), &other);

@@ -236,7 +236,7 @@ impl Analyzer {
 
     /// Skips a run of windows that no replica reported, ending with `last`, at agreed time `now`. Returns the
     /// finding for the gap.
-    #[must_use = "the gap is a finding"]
+    #[must_use = "the returned finding reports the gap"]
     pub fn pass_gap(&mut self, last: WindowIndex, now: UnixMillis) -> Finding {
         // ANA-W5.
         for watch in &mut self.watches {

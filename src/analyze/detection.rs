@@ -64,7 +64,7 @@ impl Detection {
             Wanted::Tuned { unusual, sensitivity } => tuned(*unusual, *sensitivity),
             Wanted::LevelShift => Detector::LevelShift(LevelShift::new()),
             Wanted::BurnRate { objective, .. } => Detector::BurnRate(
-                BurnRate::new(*objective).expect("the genesis' check allows no other objective"),
+                BurnRate::new(*objective).expect("genesis validation rejects invalid objectives"),
             ),
             Wanted::Limit { limit, within } => Detector::Limit(Limit::new(*limit, *within)),
             Wanted::Stall { .. } => Detector::Stall(Stall::new()),

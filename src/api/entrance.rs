@@ -59,8 +59,9 @@ impl EntranceFlags {
 /// The error for an address that other machines can reach but that lacks TLS or tokens.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{address} can be reached from other machines, and {missing}: listen on 127.0.0.1, or give a certificate \
-     (--tls-certificate and --tls-key) and tokens (--tokens; `quorate token create` makes the first)"
+    "{address} can be reached from other machines, and {missing}: listen on 127.0.0.1, or set a \
+     certificate (--tls-certificate and --tls-key) and tokens (--tokens; `quorate token create` \
+     creates the file)"
 )]
 pub struct Unprotected {
     address: SocketAddr,
@@ -202,7 +203,7 @@ pub fn encode_expiries(
 
 impl Collector for EntranceMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let help = "Requests that were not let in, by reason";
+        let help = "Requests that were denied access, by reason";
         let mut denied = encoder.encode_descriptor("http_denied", help, None, MetricType::Counter)?;
         for denial in Denial::ALL {
             let labels = [("reason", denial.as_str())];

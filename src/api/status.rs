@@ -326,7 +326,7 @@ impl TryFrom<String> for StoreState {
     fn try_from(name: String) -> Result<Self, String> {
         Self::all()
             .find(|state| state.as_str() == name)
-            .ok_or_else(|| format!("no state of a store: {name:?}"))
+            .ok_or_else(|| format!("unknown store state {name:?}"))
     }
 }
 
@@ -582,7 +582,7 @@ mod tests {
         for state in StoreState::all() {
             let text = serde_json::to_string(&state).expect("a name is JSON");
             assert_eq!(text, format!("{:?}", state.as_str()));
-            assert_eq!(serde_json::from_str::<StoreState>(&text).expect("it reads its own form"), state);
+            assert_eq!(serde_json::from_str::<StoreState>(&text).expect("the name parses back"), state);
         }
         assert!(serde_json::from_str::<StoreState>("\"none\"").is_err());
     }

@@ -52,10 +52,10 @@ pub fn parse(bytes: &[u8], work: &Work) -> Result<Vec<Job>, TableError> {
         }
     }
     if rows.is_empty() {
-        return Err(in_line(table.header_line(), "there are no rows below it".to_owned()));
+        return Err(in_line(table.header_line(), "there are no rows below the header".to_owned()));
     }
     spread(&rows).ok_or_else(|| {
-        let why = format!("all rows together have no jobs, or more than {MAX_JOBS}");
+        let why = format!("the rows must add up to between 1 and {MAX_JOBS} jobs");
         in_line(table.header_line(), why)
     })
 }
@@ -80,7 +80,7 @@ impl Columns {
                 wrong(if table.is_named() {
                     format!("there is no column {name}; the columns are {}", table.names().join(", "))
                 } else {
-                    format!("there is no column {name}, because no row names the columns")
+                    format!("there is no column {name}, because the file has no header row")
                 })
             })
         });
@@ -89,7 +89,8 @@ impl Columns {
         if let (&[other], true, None) = (others.as_slice(), per.is_empty(), count) {
             let name = &table.names()[other];
             return Err(wrong(format!(
-                "the column {name} is not used; the column `count` says how many jobs a row stands for"
+                "the column {name} is not used; rename it to `count` if it holds the number of jobs \
+                 per row"
             )));
         }
         Ok(Self { count, per })
@@ -101,7 +102,7 @@ impl Columns {
             work_us += u128::from(whole(cells, *column)?) * u128::from(*us);
         }
         let Ok(work_ms) = u64::try_from((work_us / 1000).max(1)) else {
-            return Err(cells.refuse(None, "the job takes longer than can be counted"));
+            return Err(cells.refuse(None, "the job's duration is too large to represent"));
         };
         // A file without a header may omit the count column.
         let count = match self.count {
@@ -139,7 +140,7 @@ fn spread(rows: &[Row]) -> Option<Vec<Job>> {
         };
         for number in 0..row.count {
             let later = u128::from(gap) * u128::from(number) / u128::from(row.count);
-            let at_ms = row.at_ms - begin + u64::try_from(later).expect("it is less than the gap");
+            let at_ms = row.at_ms - begin + u64::try_from(later).expect("the offset is less than the gap");
             jobs.push(Job { at_ms, work_ms: row.work_ms });
             if jobs.len() > MAX_JOBS {
                 return None;
@@ -171,20 +172,21 @@ mod tests {
     fn counts_are_spread_up_to_the_next_row() {
         let work = Work { base_us: 5_000_000, per: Vec::new() };
         let times = |text: &str| -> Vec<u64> {
-            parse(text.as_bytes(), &work).expect("it is sound").iter().map(|job| job.at_ms).collect()
+            parse(text.as_bytes(), &work).expect("the input is valid").iter().map(|job| job.at_ms).collect()
         };
         assert_eq!(times("0,2\n60,3\n120,0\n"), [0, 30_000, 60_000, 80_000, 100_000]);
         assert_eq!(times("timestamp,count\n10,1\n20,2\n"), [0, 10_000, 15_000]);
         assert_eq!(times("7.5\n7.75\n"), [0, 250]);
-        assert_eq!(times("\u{feff}0,2\n10,1\n"), [0, 5_000, 10_000], "with a mark before it");
+        assert_eq!(times("\u{feff}0,2\n10,1\n"), [0, 5_000, 10_000], "with a byte-order mark");
         assert_eq!(times("Time,Count\n10,1\n20,2\n"), [0, 10_000, 15_000]);
         assert_eq!(
             times("Jobs of a day\n\ncount;host;time\n1;a;13.04.2024 08:00\n2,0;b;13.04.2024 08:01\n"),
             [0, 60_000, 90_000]
         );
         assert_eq!(times("0,5;2\n10,5;1\n"), [0, 5_000, 10_000], "with semicolons and decimal commas");
-        let refused =
-            parse(b"time,requests\n1,100\n", &work).expect_err("the hundred would be lost").to_string();
+        let refused = parse(b"time,requests\n1,100\n", &work)
+            .expect_err("the requests column would be ignored")
+            .to_string();
         assert!(refused.starts_with("line 1: the column requests is not used"), "{refused}");
     }
 
@@ -193,13 +195,13 @@ mod tests {
     fn what_is_wrong_is_named_with_its_place() {
         let rows = [
             ("", "line 1: there are no rows"),
-            ("TIMESTAMP,In,Out\n", "line 1: there are no rows below it"),
+            ("TIMESTAMP,In,Out\n", "line 1: there are no rows below the header"),
             ("TIMESTAMP,In\n1,2\n", "line 1: there is no column Out; the columns are TIMESTAMP, In"),
-            ("1,2\n", "line 1: there is no column In, because no row names the columns"),
+            ("1,2\n", "line 1: there is no column In, because the file has no header row"),
             ("t,In,Out\n1, x,2\n", "line 2, column In: \"x\" is not a number"),
             ("t,In,Out\n1,2.5,2\n", "line 2, column In: \"2.5\" is not a whole number of at most 18 digits"),
-            ("t,In,Out\n1,2\n", "line 2, column Out: the row ends before it"),
-            ("t,In,Out\n1,2,3,4\n", "line 2: 4 cells, and the header has 3: t, In, Out"),
+            ("t,In,Out\n1,2\n", "line 2, column Out: the row has only 2 cell(s)"),
+            ("t,In,Out\n1,2,3,4\n", "line 2: 4 cells, but the header has 3: t, In, Out"),
             ("t,In,Out\n5,1,1\n4,1,1\n", "line 3: this row is older than the one above it"),
             (
                 "t,In,Out\n2023-13-01 00:00:00,1,1\n",

@@ -197,7 +197,8 @@ impl Committee {
     /// Commits all submitted commands as one block, in submission order (BACKTEST-L3).
     fn commit(&mut self) {
         let commands = std::mem::take(&mut self.submitted).into_iter().map(|command| {
-            Command::new(command.head, command.body).expect("a cycle's own commands are small enough")
+            Command::new(command.head, command.body)
+                .expect("commands from a control cycle are within the size limit")
         });
         let view = View::new(self.tip.view.number() + 1);
         let payload = Payload::new(commands.collect());

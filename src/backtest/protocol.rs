@@ -123,7 +123,7 @@ pub enum SampleKind {
 
 /// The value of an attribute of a plant's sample.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(untagged, expecting = "an attribute is a string, an integer or a truth value")]
+#[serde(untagged, expecting = "an attribute must be a string, an integer or a boolean")]
 pub enum Attribute {
     /// A boolean.
     Bool(bool),
@@ -200,7 +200,7 @@ impl PlantAnswer {
     pub fn batch(&self, begin: UnixMillis) -> Batch {
         let mut batch = Batch::default();
         for sample in &self.samples {
-            let value = Quantity::from_f64(sample.value).expect("an answer's values are quantities");
+            let value = Quantity::from_f64(sample.value).expect("the answer's values were validated");
             let (kind, measure) = match sample.kind {
                 SampleKind::Gauge => (MetricKind::Gauge, Measure::Level(value)),
                 SampleKind::Counter => {
@@ -223,32 +223,46 @@ fn not_json(why: &str, bytes: &[u8], column: usize) -> String {
         .chars()
         .take(40)
         .collect();
-    format!("{why}, where {there:?} stands; standard output is for answers, each a JSON object in one line")
+    format!(
+        "{why} at {there:?}; the plant must write only answers to standard output, one JSON object per line"
+    )
 }
 
 impl Sample {
     fn check(&self, span: Span) -> Result<(), (&'static str, String)> {
         let is_name = |name: &str| (1..=MAX_NAME_BYTES).contains(&name.len());
         if !is_name(&self.name) {
-            return Err(("name", format!("a name has 1 to {MAX_NAME_BYTES} bytes, not {}", self.name.len())));
+            return Err((
+                "name",
+                format!("a name must have 1 to {MAX_NAME_BYTES} bytes, not {}", self.name.len()),
+            ));
         }
         if let Err(error) = Quantity::from_f64(self.value) {
             return Err(("value", error.to_string()));
         }
         if self.kind == SampleKind::Counter && self.value < 0.0 {
-            return Err(("value", format!("a counter starts at zero and only rises; it is {}", self.value)));
+            return Err((
+                "value",
+                format!("a counter must not be negative, but the value is {}", self.value),
+            ));
         }
         if self.attributes.len() > MAX_ATTRIBUTES {
-            let why = format!("there are {} of them; at most {MAX_ATTRIBUTES}", self.attributes.len());
+            let why = format!(
+                "there are {} attributes; at most {MAX_ATTRIBUTES} are allowed",
+                self.attributes.len()
+            );
             return Err(("attributes", why));
         }
         if let Some(name) = self.attributes.keys().find(|name| !is_name(name)) {
-            let why = format!("a name has 1 to {MAX_NAME_BYTES} bytes, not {}", name.len());
+            let why = format!("a name must have 1 to {MAX_NAME_BYTES} bytes, not {}", name.len());
             return Err(("attributes", why));
         }
         let at = self.time(span.now);
         if at < span.from || at >= span.now {
-            let why = format!("{at} lies outside this step, which is {} to before {}", span.from, span.now);
+            let why = format!(
+                "{at} is outside this step, which runs from {} to just before {}",
+                span.from, span.now
+            );
             return Err(("at_ms", why));
         }
         Ok(())
@@ -296,10 +310,10 @@ mod tests {
     #[test]
     fn a_good_answer_is_read_and_becomes_points() {
         let line = sample(&format!(r#"{GOOD},"attributes":{{"pool":"a","n":1}},"at_ms":1500"#));
-        let answer = PlantAnswer::read(1, line.as_bytes(), SPAN).expect("it is as the protocol says");
+        let answer = PlantAnswer::read(1, line.as_bytes(), SPAN).expect("the answer is valid");
         assert!(!answer.done);
         let batch = answer.batch(UnixMillis::new(1000));
-        let point = batch.points().next().expect("there is one");
+        let point = batch.points().next().expect("the batch has a point");
         assert_eq!(point.sample.time.to_millis(), UnixMillis::new(1500));
         assert_eq!(point.series_key().attributes.len(), 2);
     }
@@ -311,12 +325,12 @@ mod tests {
             ("{".to_owned(), "the plant's line 7, column 1: EOF while parsing an object"),
             (
                 "plant ready".to_owned(),
-                "the plant's line 7, column 1: expected value, where \"plant ready\" stands; standard output is for \
-                 answers, each a JSON object in one line",
+                "the plant's line 7, column 1: expected value at \"plant ready\"; the plant must write \
+                 only answers to standard output, one JSON object per line",
             ),
             (
                 sample(&GOOD.replace('3', "NaN")),
-                "the plant's line 7, column 95: expected value, where \"NaN}]}\" stands",
+                "the plant's line 7, column 95: expected value at \"NaN}]}\"",
             ),
             (
                 r#"{"v":1,"now_ms":2000,"samples":[],"finished":true}"#.to_owned(),
@@ -337,22 +351,23 @@ mod tests {
             ),
             (
                 sample(&GOOD.replace("queue.depth", "")),
-                "the plant's line 7, field samples[0].name: a name has 1 to 255 bytes, not 0",
+                "the plant's line 7, field samples[0].name: a name must have 1 to 255 bytes, not 0",
             ),
             (
                 sample(&GOOD.replace("gauge", "counter").replace('3', "-3")),
-                "the plant's line 7, field samples[0].value: a counter starts at zero and only rises; it is -3",
+                "the plant's line 7, field samples[0].value: a counter must not be negative, but the \
+                 value is -3",
             ),
             (
                 sample(&format!(r#"{GOOD},"at_ms":2000"#)),
-                "the plant's line 7, field samples[0].at_ms: 2000 lies outside this step, which is 1000 to \
-                 before 2000",
+                "the plant's line 7, field samples[0].at_ms: 2000 is outside this step, which runs \
+                 from 1000 to just before 2000",
             ),
             (sample(&GOOD.replace('3', "1e300")), "the plant's line 7, field samples[0].value: "),
         ];
         for (line, expected) in rows {
             let error = PlantAnswer::read(7, line.as_bytes(), SPAN).expect_err(&line).to_string();
-            assert!(error.starts_with(expected), "{line}\n  says {error}\n  not  {expected}");
+            assert!(error.starts_with(expected), "{line}\n  actual   {error}\n  expected {expected}");
         }
     }
 }

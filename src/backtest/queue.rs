@@ -292,7 +292,7 @@ impl Queue {
 /// The source name of the queue's samples.
 const SOURCE: &str = "queue";
 
-#[expect(clippy::cast_precision_loss, reason = "a queue counts far below 2^53")]
+#[expect(clippy::cast_precision_loss, reason = "the queue's counts are far below 2^53")]
 const fn count(number: u64) -> f64 {
     number as f64
 }
@@ -331,7 +331,7 @@ impl Plant for Queue {
     fn step(&mut self, order: &Order, span: Span) -> Result<PlantAnswer, PlantFailure> {
         let Some(wanted) = slots_of(order, &self.target) else {
             let target = &self.target;
-            return Err(PlantFailure(format!("the queue's target {target} has no slots in the order")));
+            return Err(PlantFailure(format!("the order has no slot count for the queue's target {target}")));
         };
         let begin = *self.begin.get_or_insert(span.from);
         self.advance(span.now.since(begin).as_millis());

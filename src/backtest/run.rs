@@ -74,7 +74,8 @@ pub enum SettingsError {
     },
     /// The grace period is zero, so a window would be reported before its last samples arrive.
     #[error(
-        "the cycle has no `grace`: a window would be reported before the plant has told its last step; 1ms is enough"
+        "the cycle's `grace` is zero, so a window would be reported before the plant's last samples \
+         arrive; set it to at least 1ms"
     )]
     NoGrace,
 }

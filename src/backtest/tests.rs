@@ -107,7 +107,7 @@ fn finish(settings: Settings, plant: &mut impl Plant) -> (Finished, Vec<(Millis,
             plans.push((at, plan.desired));
         }
     };
-    let finished = run(&genesis(), settings, plant, &mut watch).expect("the settings are sound");
+    let finished = run(&genesis(), settings, plant, &mut watch).expect("the settings are valid");
     (finished, plans)
 }
 
@@ -125,7 +125,7 @@ fn plans_take_effect_with_the_delays_of_production() {
     assert_eq!(
         finished.desired.first().map(|desired| desired.state),
         last,
-        "the agent has applied the last one"
+        "the agent has applied the last plan"
     );
 }
 
@@ -163,7 +163,7 @@ fn a_plant_that_fails_ends_it_with_what_it_answered_last() {
     let (finished, _) = finish(SETTINGS, &mut Dies(Queue::new(QUEUE, target(), jobs(), 1), 40));
     assert_eq!(finished.ended, Ended::Failed(PlantFailure("it is gone".to_owned())));
     assert_eq!(finished.after, Millis::from_secs(40));
-    let last = finished.last.expect("it answered before");
+    let last = finished.last.expect("the plant answered before it failed");
     assert!(last.samples.iter().any(|sample| sample.name == "queue.depth" && sample.value > 20.0));
     assert!(finished.account.is_some_and(|account| account.worker_ms > 0));
 }
@@ -188,17 +188,17 @@ fn world() -> World {
 #[test]
 fn the_smallest_static_pool_serves_and_one_worker_less_does_not() {
     let world = world();
-    let (workers, measured) = world.smallest(100).expect("a hundred are enough");
+    let (workers, measured) = world.smallest(100).expect("100 workers are enough");
     assert_eq!(measured.account.violation_minutes, 0);
     assert!(world.fixed(workers - 1).account.violation_minutes > 0);
     assert_eq!((world.mean_workers(), world.work_ms()), (5, 1_200_000));
-    assert!(workers <= 4, "four workers keep up, and a wait of a minute lets fewer do");
+    assert!(workers <= 4, "four workers keep up, and the allowed wait of a minute may permit fewer");
 }
 
 #[test]
 fn foresight_serves_everything_and_costs_no_more_than_any_other() {
     let world = world();
-    let (workers, smallest) = world.smallest(100).expect("a hundred are enough");
+    let (workers, smallest) = world.smallest(100).expect("100 workers are enough");
     let foresight = world.foresight(workers).expect("there is a schedule");
     assert!(foresight.is_done && foresight.account.violation_minutes == 0);
     assert!(foresight.account.worker_ms >= world.work_ms());
@@ -225,8 +225,8 @@ fn target_tracking_doubles_at_once_and_waits_before_it_shrinks() {
         }
     }
     assert_eq!(seen[..2], [(1000, 1), (15_000, 2)]);
-    let most = seen.iter().map(|(_, workers)| *workers).max().expect("some were seen");
-    let shrinks = seen.windows(2).find(|pair| pair[1].1 < pair[0].1).expect("it shrinks in the end");
+    let most = seen.iter().map(|(_, workers)| *workers).max().expect("the pool size was recorded");
+    let shrinks = seen.windows(2).find(|pair| pair[1].1 < pair[0].1).expect("the pool eventually shrinks");
     assert!(most >= 8 && shrinks[1].0 >= 300_000, "{seen:?}");
 }
 
@@ -246,10 +246,11 @@ fn ordered_by(
         me: ReplicaIndex::new(0),
         key: key.clone(),
     })
-    .expect("the genesis is sound");
-    let mut replicas = LocalCommittee::new(protocol, 4, Conditions::CALM, 1).expect("four");
+    .expect("the genesis is valid");
+    let mut replicas =
+        LocalCommittee::new(protocol, 4, Conditions::CALM, 1).expect("four replicas are a valid committee");
     for command in recorded {
-        replicas.agree(ReplicaIndex::new(0), command).expect("nothing is lost");
+        replicas.agree(ReplicaIndex::new(0), command).expect("the network loses no messages");
     }
     let (mut commands, mut plans) = (Vec::new(), Vec::new());
     for committed in replicas.take_committed(ReplicaIndex::new(0)) {
@@ -266,10 +267,10 @@ fn ordered_by(
 
 #[test]
 fn whichever_protocol_orders_the_commands_plans_and_states_are_the_same() {
-    let keys = Keys::new(1).expect("one");
-    let root = keys.root(&genesis()).expect("it is sound");
+    let keys = Keys::new(1).expect("one replica is a valid committee");
+    let root = keys.root(&genesis()).expect("the root is valid");
     let begin = UnixMillis::new(1_800_000_000_000);
-    let mut committee = Committee::new(&genesis(), &keys, &root, begin).expect("it is sound");
+    let mut committee = Committee::new(&genesis(), &keys, &root, begin).expect("the genesis is valid");
     let depth = Sample {
         source: SourceId::new("queue").expect("a valid name"),
         name: "queue.depth".to_owned(),

@@ -119,7 +119,7 @@ pub enum CycleBenchError {
         error: std::io::Error,
     },
     /// The relay did not accept a sample.
-    #[error("the relay does not take a sample: {0}")]
+    #[error("the relay did not accept a sample: {0}")]
     Sample(String),
     /// A replica cannot be stopped.
     #[error("replica {0} cannot be killed")]
@@ -164,7 +164,7 @@ pub async fn measure_cycles(setting: &CycleSetting) -> Result<CycleFigures, Cycl
     .await?;
     let measured = match ready {
         Some(info) => measure(setting, &mut cluster, &info).await,
-        None => Err(CycleBenchError::Sample("the cluster did not say where it is".to_owned())),
+        None => Err(CycleBenchError::Sample("the cluster did not report its addresses".to_owned())),
     };
     cluster.end(&mut |_| {}).await;
     measured

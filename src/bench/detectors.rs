@@ -37,7 +37,8 @@ impl fmt::Display for Figures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{:11} {} series of {} samples: {} ns a sample, at most {} bytes of state, {} false alarms",
+            "{:11} {} series of {} samples: {} ns per sample, at most {} bytes of state, {} false \
+             alarms",
             format!("{:?}", self.kind),
             self.series,
             self.samples_each,
@@ -59,7 +60,7 @@ pub fn measure(kind: CleanSeries) -> Figures {
         let clock = Stopwatch::start();
         alarms += samples.iter().filter(|sample| detector.look(**sample).finding.is_some()).count();
         elapsed_ms += clock.elapsed().as_millis();
-        largest = largest.max(borsh::to_vec(&detector).expect("no number is none").len());
+        largest = largest.max(borsh::to_vec(&detector).expect("the state contains no NaN").len());
     }
     Figures {
         kind,

@@ -19,7 +19,11 @@ pub struct Figures {
 
 impl fmt::Display for Figures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} attempts on one edge: {} ns an attempt", self.attempts, self.nanoseconds_an_attempt)
+        write!(
+            f,
+            "{} attempts on one circuit breaker: {} ns per attempt",
+            self.attempts, self.nanoseconds_an_attempt
+        )
     }
 }
 

@@ -36,7 +36,8 @@ impl fmt::Display for Figures {
         self.false_certificates.iter().try_for_each(|FalseCertificate { signatures, fold_us, offline_us }| {
             write!(
                 f,
-                "\na proposal on {signatures} signatures: {fold_us} us in the fold, {offline_us} us offline"
+                "\na proposal with {signatures} signatures: {fold_us} us in the fold, {offline_us} us \
+                 offline"
             )
         })
     }

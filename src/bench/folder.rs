@@ -46,7 +46,7 @@ impl Drop for TemporaryFolder {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.0) {
             tracing::warn!(
-                target: LOG_TARGET, path = %self.0.display(), %error, "the bench's folder is left"
+                target: LOG_TARGET, path = %self.0.display(), %error, "cannot remove the benchmark's temporary directory"
             );
         }
     }
@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn it_goes_with_all_that_is_in_it_and_is_never_shared() {
-        let below = tempfile::tempdir().expect("a folder for the test");
+        let below = tempfile::tempdir().expect("a temporary directory");
         let folder = TemporaryFolder::new(below.path()).expect("it can be created");
         std::fs::write(folder.path().join("file"), "x").expect("it is writable");
         assert!(TemporaryFolder::new(below.path()).is_err());

@@ -95,8 +95,8 @@ impl fmt::Display for AloneFigures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "decode, identify, count on one thread: {:.2} M points/s, {:.2} s of a processor per M points \
-             ({:.2} M points/s per core)",
+            "decode, identify, count on one thread: {:.2} M points/s, {:.2} CPU s per M points ({:.2} \
+             M points/s per core)",
             self.points_per_second / 1e6,
             self.processor_seconds_per_million,
             1.0 / self.processor_seconds_per_million
@@ -109,7 +109,7 @@ impl fmt::Display for DoorFigures {
         let millis = |micros: u32| f64::from(micros) / 1e3;
         write!(
             f,
-            "through the door, {} connections: {:.2} M points/s, {:.2} s of a processor per M points ({:.2} M \
+            "HTTP ingest endpoint, {} connections: {:.2} M points/s, {:.2} CPU s per M points ({:.2} M \
              points/s per core), request p50 {:.2} ms, p99 {:.2} ms, peak {} MB",
             self.connections,
             self.points_per_second / 1e6,
@@ -129,7 +129,7 @@ pub enum IngestBenchError {
     #[error("{0}")]
     NotCounted(String),
     /// The ingest endpoint's process failed.
-    #[error("the door's process {what}")]
+    #[error("the ingest endpoint's process {what}")]
     Door {
         /// A description of the failure.
         what: String,
@@ -332,7 +332,9 @@ pub async fn serve_door<E>(say: impl FnOnce(&DoorAddress) -> Result<(), E>) -> R
             open = open.next();
         }
     };
-    say(&DoorAddress { url }).map_err(|_| IngestBenchError::Door { what: "has no reader".to_owned() })?;
+    say(&DoorAddress { url }).map_err(|_| IngestBenchError::Door {
+        what: "cannot write its address to standard output".to_owned(),
+    })?;
     let mut input = tokio::io::stdin();
     tokio::select! {
         () = close => {}
@@ -364,7 +366,11 @@ impl DoorProcess {
         let (Some(id), Some(said)) = (child.id(), child.stdout.take()) else {
             return Err(Self::gone("cannot be started"));
         };
-        let line = BufReader::new(said).lines().next_line().await?.ok_or_else(|| Self::gone("has ended"))?;
+        let line = BufReader::new(said)
+            .lines()
+            .next_line()
+            .await?
+            .ok_or_else(|| Self::gone("exited unexpectedly"))?;
         let DoorAddress { url } = serde_json::from_str(&line).map_err(io::Error::from)?;
         Ok(Self { child, id, url })
     }
@@ -401,7 +407,8 @@ pub async fn measure_door(measure: Duration, connections: usize) -> Result<DoorF
         .collect();
     let mut durations = Durations::default();
     for client in clients {
-        let one = client.await.map_err(|_| DoorProcess::gone("was posted to by a client that failed"))?;
+        let one =
+            client.await.map_err(|_| DoorProcess::gone("was not measured because a client task failed"))?;
         durations.extend(one?);
     }
     let (elapsed, after) = (began.elapsed(), door.usage()?);
@@ -458,7 +465,10 @@ pub(crate) async fn post(client: &HttpClient, url: &str, body: &[u8]) -> Result<
     if answer.status.is_success() && refused == Ok(0) {
         return Ok(());
     }
-    Err(IngestBenchError::NotCounted(format!("the door answers {}, refused {refused:?}", answer.status)))
+    Err(IngestBenchError::NotCounted(format!(
+        "the ingest endpoint responded with {}; rejected points: {refused:?}",
+        answer.status
+    )))
 }
 
 #[cfg(test)]

@@ -42,8 +42,8 @@ impl fmt::Display for LineageFigures {
             self;
         write!(
             f,
-            "{events} events of {bytes_per_event} bytes, posted at {posted_per_second:.0} a second: \
-             {events_per_processor_second:.0} a second of one core, {} MB at the peak",
+            "{events} events of {bytes_per_event} bytes, posted at {posted_per_second:.0} per second: \
+             {events_per_processor_second:.0} per CPU second, peak {} MB",
             peak_bytes / 1_000_000
         )
     }
@@ -81,7 +81,7 @@ pub async fn measure(measure: Duration, rate: u32) -> Result<LineageFigures, Ing
         let answer = client.post(&url, "application/json", body, BOUNDS).await?;
         if !serde_json::from_slice::<Value>(&answer.body).is_ok_and(|told| told["accepted"] == 1) {
             return Err(IngestBenchError::NotCounted(format!(
-                "an event does not count: the door answered {}",
+                "an event was not accepted: the ingest endpoint responded with {}",
                 answer.status
             )));
         }

@@ -60,7 +60,7 @@ impl fmt::Display for PacedFigures {
         let millis = |micros: u32| f64::from(micros) / 1e3;
         write!(
             f,
-            "{} points a request, {} requests/s due, {:.0} sent:",
+            "{} points per request, {} requests/s scheduled, {:.0} sent:",
             self.points_per_request, self.due_per_second, self.sent_per_second
         )?;
         for (status, quantiles) in [("200", &self.taken), ("429", &self.turned_away)] {
@@ -70,7 +70,7 @@ impl fmt::Display for PacedFigures {
                 write!(f, " {share:.1} % {status} (p50 {p50:.2} ms, p99 {p99:.2} ms, max {max:.1} ms),")?;
             }
         }
-        write!(f, " {} without an answer, peak {} MB", self.failed, self.peak_bytes / 1_000_000)
+        write!(f, " {} without a response, peak {} MB", self.failed, self.peak_bytes / 1_000_000)
     }
 }
 
@@ -97,7 +97,9 @@ pub async fn measure_paced(
         .collect();
     let mut sent = Sent::default();
     for client in clients {
-        let one = client.await.map_err(|_| DoorProcess::gone("was posted to by a client that failed"))??;
+        let one = client
+            .await
+            .map_err(|_| DoorProcess::gone("was not measured because a client task failed"))??;
         sent.taken.extend(one.taken);
         sent.turned_away.extend(one.turned_away);
         sent.failed += one.failed;
@@ -157,7 +159,9 @@ async fn post_when_due(url: String, mut bodies: Bodies, plan: Plan) -> Result<Se
             Ok(StatusCode::OK) => sent.taken.add(began.elapsed()),
             Ok(StatusCode::TOO_MANY_REQUESTS) => sent.turned_away.add(began.elapsed()),
             Ok(status) => {
-                return Err(IngestBenchError::NotCounted(format!("the door answers {status}")));
+                return Err(IngestBenchError::NotCounted(format!(
+                    "the ingest endpoint responded with {status}"
+                )));
             }
             Err(_) => sent.failed += 1,
         }

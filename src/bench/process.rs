@@ -31,7 +31,7 @@ pub enum UsageError {
         error: io::Error,
     },
     /// The file has an unexpected format.
-    #[error("{path}: {field} is not where it is expected")]
+    #[error("{path}: cannot find {field}")]
     Form {
         /// The path of the file in `/proc`.
         path: String,
@@ -58,8 +58,8 @@ impl Usage {
         // The process name, in parentheses, may contain any character. The fields after it are numbered from 3.
         let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
         let field = |number: usize| fields.split_whitespace().nth(number - 3)?.parse::<u32>().ok();
-        let user = field(14).ok_or((true, "the time in the program"))?;
-        let kernel = field(15).ok_or((true, "the time in the kernel"))?;
+        let user = field(14).ok_or((true, "the user CPU time"))?;
+        let kernel = field(15).ok_or((true, "the system CPU time"))?;
         let kibibytes = |name: &str| {
             let line = status.lines().find_map(|line| line.strip_prefix(name))?;
             line.trim().strip_suffix(" kB")?.parse::<u64>().ok()

@@ -197,7 +197,8 @@ mod tests {
     #[test]
     fn a_record_is_one_line_of_json() {
         let mut written = Vec::new();
-        record(&mut written, &serde_json::json!({"text": "two\nlines"})).expect("memory takes it");
+        record(&mut written, &serde_json::json!({"text": "two\nlines"}))
+            .expect("writing to memory cannot fail");
         assert_eq!(written, b"{\"text\":\"two\\nlines\"}\n");
     }
 

@@ -54,7 +54,7 @@ impl Coverage {
             if !was.is_empty() && gained.len() >= MANY_MORE.max(was.len()) {
                 let (now, was, new) = (now.len(), was.len(), some_names(&gained));
                 coverage.warnings.push(format!(
-                    "policy {name} would cover {now} targets where it covers {was}; new are {new}"
+                    "policy {name} would cover {now} targets, up from {was}; new targets: {new}"
                 ));
             }
             coverage.warnings.extend(doubts(template, genesis));
@@ -112,7 +112,7 @@ fn doubts(template: &Template, genesis: &Genesis) -> Vec<String> {
             (targets, 0) => {
                 format!("{} matches none of the {targets} targets ({})", each.target, some_names(all))
             }
-            (_, targets) => format!("all {targets} targets that it matches are excepted"),
+            (_, targets) => format!("`except` excludes all {targets} targets that it matches"),
         };
         doubts.push(format!("policy {name} has no instances and does nothing: {why}"));
     }
@@ -123,7 +123,8 @@ fn doubts(template: &Template, genesis: &Genesis) -> Vec<String> {
     let idle = some_names(each.except.iter().filter(is_idle));
     if !idle.is_empty() {
         doubts.push(format!(
-            "policy {name} excepts what is not among its targets: {idle}; `except` takes whole names"
+            "policy {name} has `except` entries that match none of its targets: {idle}; an entry must \
+             match the full target name"
         ));
     }
     let asks_a_template =
@@ -132,7 +133,10 @@ fn doubts(template: &Template, genesis: &Genesis) -> Vec<String> {
         && !asks_a_template
         && !template.policy.selectors().into_iter().any(Selector::has_placeholder)
     {
-        doubts.push(format!("all {count} instances of policy {name} read the same series; a placeholder such as {{target.name}} gives each its own"));
+        doubts.push(format!(
+            "all {count} instances of policy {name} read the same series; use a placeholder such as \
+             {{target.name}} to select a separate series for each target"
+        ));
     }
     doubts
 }
@@ -157,7 +161,8 @@ fn overlaps(genesis: &Genesis) -> Vec<String> {
     let told = |(policies, targets): (BTreeSet<usize>, Vec<&TargetId>)| {
         let policies = some_names(policies.iter().map(|place| &declared[*place].0.name));
         format!(
-            "policies {policies} share {} of their targets ({}); a target gets one plan at a time, and they are tried in this order",
+            "policies {policies} share {} of their targets ({}); a target gets one plan at a time, and \
+             the policies are tried in this order",
             targets.len(),
             some_names(targets)
         )

@@ -218,7 +218,9 @@ impl Draft {
     pub fn remove(&mut self, replica: Digest) -> Result<String, DraftError> {
         let has = |party: &&mut Party| party.replicas.iter().any(|known| known.key == replica);
         let party = self.parties.iter_mut().find(has);
-        let party = party.ok_or_else(|| missing("it does not have this replica any more"))?;
+        let party = party.ok_or_else(|| {
+            missing("it does not contain this replica, which may already have been replaced or removed")
+        })?;
         party.replicas.retain(|known| known.key != replica);
         Ok(party.name.clone())
     }
@@ -305,8 +307,10 @@ impl Draft {
     /// # Errors
     /// Returns [`DraftError`] if no policy file has been added yet, or if it is invalid.
     pub fn genesis(&self) -> Result<Genesis, DraftError> {
-        let text =
-            self.genesis.as_ref().ok_or_else(|| missing("nobody has given a policy file (--policy)"))?;
+        let text = self
+            .genesis
+            .as_ref()
+            .ok_or_else(|| missing("no policy file has been added; add one with --policy"))?;
         Ok(PolicyFile::parse("the draft's policies", &text.policies)?.genesis(&Completion::default())?)
     }
 

@@ -146,7 +146,7 @@ impl Layout {
 #[derive(Debug, thiserror::Error)]
 pub enum FoundingError {
     /// The directory already contains a cluster.
-    #[error("{} exists: a cluster was founded there already; choose another folder", path.display())]
+    #[error("{} exists: the directory already contains a cluster; choose another directory", path.display())]
     Exists {
         /// The path of the existing root.
         path: PathBuf,
@@ -174,8 +174,9 @@ pub enum FoundingError {
     NoSuchOwner(#[from] GenesisMismatch),
     /// The checkpoint interval is too small.
     #[error(
-        "the policy file: checkpoint_interval is {0}, and must be at least {LEAST_CHECKPOINT_INTERVAL}: with less, a busy cluster \
-         certifies no state, and its journals only grow; leave it out for the default"
+        "the policy file: checkpoint_interval is {0}, and must be at least \
+         {LEAST_CHECKPOINT_INTERVAL}: with a smaller interval, a busy cluster never certifies a \
+         checkpoint and its journals grow without limit; omit it to use the default"
     )]
     Interval(u64),
     /// The number of replicas is not supported.
@@ -459,7 +460,7 @@ mod tests {
 
     #[test]
     fn a_replica_file_has_one_line_for_each_key_that_is_set() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let file = ReplicaFile {
             cluster: "../../",
             next_root: false,
@@ -468,7 +469,7 @@ mod tests {
             http: "127.0.0.1:7200".parse().expect("an address"),
             database_url_file: Some(std::path::Path::new("database.url")),
         };
-        file.write(folder.path()).expect("the folder is writable");
+        file.write(folder.path()).expect("the directory is writable");
         let expected = r#"# One replica. `quorate config example --replica` explains every key.
 data_dir = "."
 key_file = "replica.key"
@@ -490,7 +491,7 @@ database_url_file = "database.url"
             [(1, true), (LEAST_CHECKPOINT_INTERVAL - 1, true), (LEAST_CHECKPOINT_INTERVAL, false)]
         {
             let parameters = Parameters { checkpoint_interval: interval, ..defaults };
-            assert!(parameters.check().is_ok(), "a cluster that is founded already goes on");
+            assert!(parameters.check().is_ok(), "an existing cluster keeps running");
             let checked = check_parameters(&parameters);
             assert_eq!(matches!(checked, Err(FoundingError::Interval(_))), is_refused, "{interval}");
         }

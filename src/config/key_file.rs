@@ -30,7 +30,7 @@ pub enum KeyFileError {
         source: io::Error,
     },
     /// The file does not contain a key.
-    #[error("{} holds no key: 64 lower-case hexadecimal characters are expected", .0.display())]
+    #[error("{} does not contain a key: expected 64 lower-case hexadecimal characters", .0.display())]
     Malformed(PathBuf),
     /// The secret key file is missing, or other users can read it.
     #[error(transparent)]
@@ -44,7 +44,7 @@ pub enum KeyFileError {
         error: KeyError,
     },
     /// The operating system's random number generator failed.
-    #[error("the system gives no random numbers: {0}")]
+    #[error("cannot get random numbers from the operating system: {0}")]
     Random(String),
 }
 
@@ -115,17 +115,17 @@ mod tests {
 
     #[test]
     fn a_key_reads_back_and_is_never_overwritten() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let path = folder.path().join("key");
         let key = SecretKey::from_seed(&[7; 32]);
-        write_secret_key(&path, &key).expect("the folder is writable");
+        write_secret_key(&path, &key).expect("the directory is writable");
         assert_eq!(read_secret_key(&path).expect("it was written").public(), key.public());
         assert!(matches!(write_secret_key(&path, &key), Err(KeyFileError::Io { .. })));
     }
 
     #[test]
     fn what_is_no_key_and_what_others_can_read_is_refused() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let path = folder.path().join("key");
         let missing = read_secret_key(&path);
         assert!(
@@ -137,14 +137,14 @@ mod tests {
         for text in
             [String::new(), hex[1..].to_owned(), format!("{hex}0"), hex.replace('7', "G"), "x".repeat(200)]
         {
-            fs::write(&path, &text).expect("the folder is writable");
-            fs::set_permissions(&path, private.clone()).expect("it is ours");
+            fs::write(&path, &text).expect("the directory is writable");
+            fs::set_permissions(&path, private.clone()).expect("the test owns the file");
             assert!(matches!(read_secret_key(&path), Err(KeyFileError::Malformed(_))), "{text:?}");
         }
-        fs::write(&path, hex).expect("the folder is writable");
+        fs::write(&path, hex).expect("the directory is writable");
         assert!(read_secret_key(&path).is_ok());
         for path in [folder.path(), &path] {
-            fs::set_permissions(path, open.clone()).expect("it is ours");
+            fs::set_permissions(path, open.clone()).expect("the test owns the path");
         }
         assert!(matches!(read_secret_key(&path), Err(KeyFileError::Secret(SecretFileError::Exposed(_)))));
     }

@@ -168,7 +168,8 @@ fn entries(genesis: &Genesis) -> Entries {
 /// Inserts each leaf value into `keys` under its dotted path.
 fn flatten(key: &str, value: &toml::Value, keys: &mut BTreeMap<String, String>) {
     let Some(table) = value.as_table() else {
-        let value = serde_json::to_string(value).expect("a policy file has values that JSON has, too");
+        let value =
+            serde_json::to_string(value).expect("every value of a policy file can be represented in JSON");
         keys.insert(key.to_owned(), value);
         return;
     };
@@ -242,8 +243,12 @@ mod tests {
     #[test]
     fn each_key_that_differs_is_told_with_both_values() {
         let (before, mut after) = (example(), example());
-        let policy = after.policies.iter_mut().find(|policy| policy.action.is_some()).expect("one acts");
-        let (name, action) = (policy.name.clone(), policy.action.as_mut().expect("it acts"));
+        let policy = after
+            .policies
+            .iter_mut()
+            .find(|policy| policy.action.is_some())
+            .expect("one policy has an action");
+        let (name, action) = (policy.name.clone(), policy.action.as_mut().expect("the policy has an action"));
         action.cooldown = Millis::from_secs(777);
         let diff = PolicyDiff::between(&before, &after);
         assert!(diff.fixed.is_empty() && diff.order.is_none());
@@ -272,9 +277,17 @@ mod tests {
         assert!(diff.beside[0].keys.contains_key("plans_per_hour"), "{diff}");
         after.parameters.series_limit -= 1;
         let diff = PolicyDiff::between(&before, &after);
-        assert_eq!((diff.fixed.len(), diff.beside.len()), (0, 2), "times can change");
+        assert_eq!(
+            (diff.fixed.len(), diff.beside.len()),
+            (0, 2),
+            "timing parameters can change within an epoch"
+        );
         let first = |genesis: Genesis| Genesis { rules: Rules::One, ..genesis };
         let diff = PolicyDiff::between(&first(before), &first(after));
-        assert_eq!((diff.fixed.len(), diff.beside.len()), (2, 0), "rules 1 change policies only");
+        assert_eq!(
+            (diff.fixed.len(), diff.beside.len()),
+            (2, 0),
+            "under rules 1, only policies can change within an epoch"
+        );
     }
 }

@@ -54,10 +54,10 @@ pub struct PolicyFile {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IncompleteTarget {
     /// The target has no agent key.
-    #[error("target {0} has no agent: no key for it stands in the policy file, and none was given")]
+    #[error("target {0} has no agent: the policy file has no `agent` key for it, and none was supplied")]
     Agent(TargetId),
     /// The target has no owner.
-    #[error("target {0} has no owner: `owner` is missing, the name of one of the root's owners")]
+    #[error("target {0} has no owner: set `owner` to the name of one of the root's owners")]
     Owner(TargetId),
 }
 
@@ -137,7 +137,8 @@ impl PolicyFile {
         let agents = tables.into_values().collect::<BTreeSet<_>>().into_iter().map(|ids| {
             let (targets, have) = if ids.len() == 1 { ("target", "has") } else { ("targets", "have") };
             format!(
-                "{targets} {} {have} no agent's key here; `quorate init` and `quorate dev` make one",
+                "{targets} {} {have} no agent key in this file; `quorate init` and `quorate dev` \
+                 generate one",
                 some_names(ids)
             )
         });
@@ -282,7 +283,7 @@ fn check_rules(number: &Spanned<u32>, source: Source<'_>) -> Result<Rules, Confi
     let unknown = || {
         let newest = Rules::NEWEST.number();
         let message =
-            format!("this version of quorate knows rules 1 to {newest}; leave `rules` out for the newest");
+            format!("this version of quorate supports rules 1 to {newest}; omit `rules` to use the newest");
         source.error(number.span(), message)
     };
     Rules::numbered(*number.get_ref()).ok_or_else(unknown)
@@ -334,7 +335,10 @@ fn stated<T>(
 ) -> Result<Option<(T, Range<usize>)>, ConfigError> {
     match flag {
         Some(flag) if *flag.get_ref() => Ok(Some((meaning, flag.span()))),
-        Some(flag) => Err(source.error(flag.span(), "leave it out instead of writing false")),
+        Some(flag) => {
+            Err(source
+                .error(flag.span(), "this key can only be true; omit it instead of setting it to false"))
+        }
         None => Ok(None),
     }
 }
@@ -372,7 +376,7 @@ impl PolicyText {
         let when = self.when.get_ref();
         let Some(expression) = &when.expr else {
             if let Some(name) = self.inputs.keys().next() {
-                let message = "inputs are named for an expression: `when = { expr = \"...\" }`";
+                let message = "`inputs` can only be used with an expression: `when = { expr = \"...\" }`";
                 return Err(source.error(name.span(), message));
             }
             let missing = |key| source.error(whole.clone(), format!("missing field `{key}`"));
@@ -384,12 +388,12 @@ impl PolicyText {
             return Ok(Written { indicator, condition: check_when(self.when, source)?, places: Vec::new() });
         };
         if when.has_bounds() || when.has_detector() {
-            let message = "`expr` goes with `for` and nothing else";
+            let message = "`expr` can only be combined with `for`";
             return Err(source.error(expression.span(), message));
         }
         if self.series.is_some() || self.statistic.is_some() || self.combine.is_some() {
-            let message =
-                "an expression reads the series under [policy.inputs]: no `series`, `statistic` or `combine`";
+            let message = "an expression reads the series under [policy.inputs]; remove `series`, `statistic` \
+                 and `combine`";
             return Err(source.error(whole, message));
         }
         let hold = when.hold.as_ref().map_or(Millis::ZERO, |hold| hold.get_ref().0);
@@ -406,7 +410,7 @@ fn check_for_each(text: Spanned<ForEachText>, source: Source<'_>) -> Result<Box<
 
 fn check_policy_name(name: &Spanned<String>, source: Source<'_>) -> Result<(), ConfigError> {
     if ShortName::new(name.get_ref()).is_err() {
-        let message = "a policy's name has 1 to 64 characters of a-z A-Z 0-9 . _ - / :";
+        let message = "a policy name must have 1 to 64 characters of a-z A-Z 0-9 . _ - / :";
         return Err(source.error(name.span(), message));
     }
     Ok(())
@@ -414,7 +418,7 @@ fn check_policy_name(name: &Spanned<String>, source: Source<'_>) -> Result<(), C
 
 fn check_series(series: SeriesText, source: Source<'_>) -> Result<Selector, ConfigError> {
     if !(1..=MAX_METRIC_NAME_BYTES).contains(&series.name.get_ref().len()) {
-        return Err(source.error(series.name.span(), "a metric's name has 1 to 255 bytes"));
+        return Err(source.error(series.name.span(), "a metric name must have 1 to 255 bytes"));
     }
     let attributes = series.attributes.into_iter().map(|(name, value)| (name, value.0)).collect();
     Ok(Selector { source: series.source, name: series.name.into_inner(), attributes })
@@ -423,7 +427,8 @@ fn check_series(series: SeriesText, source: Source<'_>) -> Result<Selector, Conf
 /// Validates a fraction from 0.001 to 1 and returns it in thousandths.
 fn check_share(key: &str, share: &Spanned<Decimal>, source: Source<'_>) -> Result<u32, ConfigError> {
     thousandths(share.get_ref()).filter(|milli| (1..=1000).contains(milli)).ok_or_else(|| {
-        let message = format!("`{key}` is a share from 0.001 to 1, with at most three decimal places");
+        let message =
+            format!("`{key}` must be a fraction from 0.001 to 1, with at most three decimal places");
         source.error(share.span(), message)
     })
 }
@@ -435,13 +440,13 @@ fn thousandths(number: &Decimal) -> Option<u32> {
 fn check_model(text: CapacityText, source: Source<'_>) -> Result<Condition, ConfigError> {
     let utilization_milli = check_share("utilization", &text.utilization, source)?;
     if text.drain.get_ref().0 == Millis::ZERO {
-        let message = "`drain` must be more than 0: no pool empties a queue at once";
+        let message = "`drain` must be more than 0, because a pool cannot empty a queue instantly";
         return Err(source.error(text.drain.span(), message));
     }
     let smooth = text.smooth.as_ref();
     for span in [Some(&text.drain), Some(&text.lead), smooth, Some(&text.keep)].into_iter().flatten() {
         if span.get_ref().0 > REMEMBERED {
-            return Err(source.error(span.span(), "`drain`, `lead`, `smooth` and `keep` are at most 1h"));
+            return Err(source.error(span.span(), "`drain`, `lead`, `smooth` and `keep` must be at most 1h"));
         }
     }
     let indicator = |series, statistic| {
@@ -478,15 +483,19 @@ fn check_when(when: Spanned<WhenText>, source: Source<'_>) -> Result<Condition, 
             return check_model(capacity.into_inner(), source);
         }
         (None, None, None, Some(capacity)) => {
-            let message = "a capacity model is found in every window: no `until` and no `for`";
+            let message = "a capacity model is evaluated in every window; remove `until` and `for`";
             return Err(source.error(capacity.span(), message));
         }
         (None, None, Some(absent), None) => {
             if let Some(until) = &text.until {
-                return Err(source.error(until.span(), "silence ends with the next sample: no `until`"));
+                return Err(source.error(
+                    until.span(),
+                    "a missing series recovers with its next sample, so no end value is needed; remove \
+                     `until`",
+                ));
             }
             if let Some(hold) = &text.hold {
-                let message = format!("`{key}` already says how long: no `for`");
+                let message = format!("`{key}` already sets the duration; remove `for`");
                 return Err(source.error(hold.span(), message));
             }
             let after_milli_intervals = check_intervals(key, absent, source)?;
@@ -496,13 +505,13 @@ fn check_when(when: Spanned<WhenText>, source: Source<'_>) -> Result<Condition, 
             });
         }
         (_, _, _, _) => {
-            let message = "a condition is one of `above`, `below`, `absent`, `inactive`, `capacity`, `unusual`, `burns`, \
-                           `reaches`, `stalls_while` and `expr`";
+            let message = "a condition needs exactly one of `above`, `below`, `absent`, `inactive`, `capacity`, \
+                 `unusual`, `burns`, `reaches`, `stalls_while` and `expr`";
             return Err(source.error(whole, message));
         }
     };
     let Some(until) = &text.until else {
-        let message = "`until` is missing: the value at which the symptom ends";
+        let message = "`until` is missing: set it to the value at which the symptom ends";
         return Err(source.error(whole, message));
     };
     let leave = until.get_ref().0;
@@ -511,11 +520,14 @@ fn check_when(when: Spanned<WhenText>, source: Source<'_>) -> Result<Condition, 
         Side::Below => leave > enter,
     };
     if !apart {
-        let message = "`until` lies on the healthy side: less than `above`, or more than `below`";
+        let message =
+            "`until` must be on the healthy side of the threshold: less than `above`, or more than `below`";
         return Err(source.error(until.span(), message));
     }
     if [enter, leave].iter().any(|bound| Measure::exactly(*bound, "").is_none()) {
-        return Err(source.error(whole, "a bound has more digits than a plan can carry (18)"));
+        return Err(
+            source.error(whole, "a threshold has more than 18 digits, the most that a plan can store")
+        );
     }
     let hold = text.hold.as_ref().map_or(Millis::ZERO, |hold| hold.get_ref().0);
     Ok(Condition::Threshold { side, enter, leave, hold })
@@ -524,8 +536,10 @@ fn check_when(when: Spanned<WhenText>, source: Source<'_>) -> Result<Condition, 
 /// Validates a multiple of a series' learned sample interval and returns it in thousandths.
 fn check_intervals(key: &str, intervals: &Spanned<Decimal>, source: Source<'_>) -> Result<u32, ConfigError> {
     thousandths(intervals.get_ref()).filter(|milli| (1000..=1_000_000).contains(milli)).ok_or_else(|| {
-        let message =
-            format!("`{key}` counts learned intervals: 1 to 1000, with at most three decimal places");
+        let message = format!(
+            "`{key}` is a multiple of the series' usual sample interval and must be 1 to 1000, with at \
+                 most three decimal places"
+        );
         source.error(intervals.span(), message)
     })
 }

@@ -376,5 +376,5 @@ pub fn attribute_text(value: &AttributeValue) -> String {
 ///
 /// `toml_writer` would change the text of a genesis: it writes `\u001B` where this writes `\u001b`.
 pub(crate) fn text(value: impl Serialize) -> String {
-    serde_json::to_string(&value).expect("it is one value").replace('\u{7f}', "\\u007F")
+    serde_json::to_string(&value).expect("a plain value always serializes").replace('\u{7f}', "\\u007F")
 }

@@ -280,7 +280,7 @@ impl ReplicaConfig {
         let missing = |key: &str| {
             let (flag, variable) = (key.replace('_', "-"), key.to_uppercase());
             let message =
-                format!("{key} is not set: give --{flag}, QUORATE_{variable}, or {key} in the replica file");
+                format!("{key} is not set: set --{flag}, QUORATE_{variable}, or {key} in the replica file");
             ConfigError::of_file(file_name, message)
         };
         let path = |flag: Option<PathBuf>, file: Option<PathBuf>, key| {
@@ -361,7 +361,7 @@ fn read_file(path: &Path, name: &str) -> Result<(String, FileText), ConfigError>
 
 fn check_file(file: &FileText, source: Source<'_>) -> Result<(), ConfigError> {
     if let (Some(url), Some(_)) = (&file.database_url, &file.database_url_file) {
-        return Err(source.error(url.span(), "either database_url or database_url_file, not both"));
+        return Err(source.error(url.span(), "set either database_url or database_url_file, not both"));
     }
     match &file.peers {
         Some(peers) => check_peers(peers.get_ref()).map_err(|message| source.error(peers.span(), message)),
@@ -378,7 +378,11 @@ fn check_peers(peers: &[String]) -> Result<(), String> {
             return Err(format!("peers: {peer:?} is not HOST:PORT"));
         }
     }
-    if peers.is_empty() { Err("peers: one address for each replica of the root".to_owned()) } else { Ok(()) }
+    if peers.is_empty() {
+        Err("peers is empty: list one address for each replica in the root".to_owned())
+    } else {
+        Ok(())
+    }
 }
 
 fn read_database(url: Option<String>, file: Option<&Path>) -> Result<Option<DatabaseUrl>, ConfigError> {

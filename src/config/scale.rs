@@ -28,7 +28,7 @@ pub struct Speed(u32);
 
 /// The error for an invalid replay speed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a speed: a number from 1 to {max} with at most three decimal places", max = Speed::MAX)]
+#[error("{0:?} is not a valid speed: use a number from 1 to {max} with at most three decimal places", max = Speed::MAX)]
 pub struct SpeedError(String);
 
 impl Speed {
@@ -121,7 +121,7 @@ pub fn scaled(genesis: &Genesis, speed: Speed) -> Genesis {
             action.expiry = speed.shorten(action.expiry).max(floor).max(approved);
         }
     }
-    scaled.with_policies(&policies).expect("no span decides which instances there are")
+    scaled.with_policies(&policies).expect("scaling durations does not change the set of instances")
 }
 
 fn scaled_parameters(parameters: &Parameters, speed: Speed) -> Parameters {

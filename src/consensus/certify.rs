@@ -161,7 +161,7 @@ pub enum Certification {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EndorsementError {
     /// The claimed signer is not the peer that sent the endorsement.
-    #[error("{from} sent an endorsement in the name of {signer}")]
+    #[error("{from} sent an endorsement that claims to be signed by {signer}")]
     InAnothersName {
         /// The peer that sent the endorsement.
         from: ReplicaIndex,
@@ -176,7 +176,7 @@ pub enum EndorsementError {
     UnknownSubject(ReplicaIndex),
     /// The pledge is invalid, or the digest matches but the signature does not verify over the local
     /// document.
-    #[error("the endorsement of {0} does not verify")]
+    #[error("the endorsement from {0} has an invalid signature")]
     BadSignature(ReplicaIndex),
 }
 
@@ -626,7 +626,10 @@ mod tests {
         let me = ReplicaIndex::new(place);
         let mut collector = Collector::new(committee(), me);
         let key = &keys()[usize::from(place)];
-        collector.endorse(&subject(), TYPE, body.to_vec(), key).expect("the first of its subject").0
+        collector
+            .endorse(&subject(), TYPE, body.to_vec(), key)
+            .expect("the subject has not been endorsed before")
+            .0
     }
 
     fn certified(said: &[Certification]) -> bool {
@@ -636,18 +639,26 @@ mod tests {
     #[test]
     fn a_quorum_of_equal_bytes_is_a_certificate_whoever_comes_first() {
         let mut collector = Collector::new(committee(), ReplicaIndex::new(0));
-        let early = collector.receive(ReplicaIndex::new(1), endorsement_of(1, b"plan")).expect("taken");
+        let early = collector
+            .receive(ReplicaIndex::new(1), endorsement_of(1, b"plan"))
+            .expect("the endorsement is accepted");
         assert!(early.is_empty());
-        let (_, said) = collector.endorse(&subject(), TYPE, b"plan".to_vec(), &keys()[0]).expect("the first");
-        assert!(!certified(&said), "two of three");
-        let said = collector.receive(ReplicaIndex::new(2), endorsement_of(2, b"plan")).expect("taken");
+        let (_, said) = collector
+            .endorse(&subject(), TYPE, b"plan".to_vec(), &keys()[0])
+            .expect("the subject has not been endorsed before");
+        assert!(!certified(&said), "only two of the three required signatures are present");
+        let said = collector
+            .receive(ReplicaIndex::new(2), endorsement_of(2, b"plan"))
+            .expect("the endorsement is accepted");
         let [Certification::Certified { envelope, .. }] = said.as_slice() else {
             panic!("expected a certificate, got {said:?}")
         };
         let committee = committee();
         assert!(envelope.verify(TYPE, committee.iter().map(|(_, key)| key), 3).is_ok());
-        let again = collector.receive(ReplicaIndex::new(3), endorsement_of(3, b"plan")).expect("taken");
-        assert!(again.is_empty(), "a certificate is made once");
+        let again = collector
+            .receive(ReplicaIndex::new(3), endorsement_of(3, b"plan"))
+            .expect("the endorsement is accepted");
+        assert!(again.is_empty(), "the certificate is created only once");
     }
 
     #[test]
@@ -655,13 +666,21 @@ mod tests {
         let mut collector = Collector::new(committee(), ReplicaIndex::new(0));
         let endorsed = collector.endorse(&subject(), TYPE, b"plan".to_vec(), &keys()[0]);
         assert!(endorsed.is_some());
-        let said = collector.receive(ReplicaIndex::new(1), endorsement_of(1, b"forged")).expect("taken");
+        let said = collector
+            .receive(ReplicaIndex::new(1), endorsement_of(1, b"forged"))
+            .expect("the endorsement is accepted");
         assert!(matches!(said.as_slice(), [Certification::Contradicted { by, .. }] if by.place() == 1));
-        let said = collector.receive(ReplicaIndex::new(1), endorsement_of(1, b"forged")).expect("taken");
-        assert!(said.is_empty(), "named once");
-        let said = collector.receive(ReplicaIndex::new(2), endorsement_of(2, b"plan")).expect("taken");
-        assert!(said.is_empty(), "two of three");
-        let said = collector.receive(ReplicaIndex::new(3), endorsement_of(3, b"plan")).expect("taken");
+        let said = collector
+            .receive(ReplicaIndex::new(1), endorsement_of(1, b"forged"))
+            .expect("the endorsement is accepted");
+        assert!(said.is_empty(), "the contradiction is reported only once");
+        let said = collector
+            .receive(ReplicaIndex::new(2), endorsement_of(2, b"plan"))
+            .expect("the endorsement is accepted");
+        assert!(said.is_empty(), "only two of the three required signatures are present");
+        let said = collector
+            .receive(ReplicaIndex::new(3), endorsement_of(3, b"plan"))
+            .expect("the endorsement is accepted");
         assert!(certified(&said));
     }
 
@@ -699,11 +718,21 @@ mod tests {
         };
         let next = subject().number + 1;
         for number in std::iter::once(next).chain(next + 1_000..next + 1_600) {
-            assert!(collector.receive(ReplicaIndex::new(1), of(number, b"plan")).expect("taken").is_empty());
+            assert!(
+                collector
+                    .receive(ReplicaIndex::new(1), of(number, b"plan"))
+                    .expect("the endorsement is accepted")
+                    .is_empty()
+            );
         }
         assert_eq!(collector.most_of_one_peer(), LEAST_ROOM);
-        let said = collector.receive(ReplicaIndex::new(1), of(next, b"forged")).expect("taken");
-        assert!(matches!(said.as_slice(), [Certification::Proven(_)]), "the first one waits still: {said:?}");
+        let said = collector
+            .receive(ReplicaIndex::new(1), of(next, b"forged"))
+            .expect("the endorsement is accepted");
+        assert!(
+            matches!(said.as_slice(), [Certification::Proven(_)]),
+            "the first endorsement should still be buffered: {said:?}"
+        );
     }
 
     /// Sends replica 0 an endorsement of each body from replica 1, and returns the proven offenders. If
@@ -716,11 +745,14 @@ mod tests {
         let mut said = Vec::new();
         for body in bodies {
             let endorsement = endorsement_of(1, body);
-            said.extend(collector.receive(ReplicaIndex::new(1), endorsement).expect("it is its own"));
+            said.extend(
+                collector.receive(ReplicaIndex::new(1), endorsement).expect("the sender is the signer"),
+            );
         }
         let proven = said.into_iter().filter_map(|one| match one {
             Certification::Proven(evidence) => {
-                let verified = VerifiedEvidence::verify(evidence, &committee()).expect("it is evidence");
+                let verified =
+                    VerifiedEvidence::verify(evidence, &committee()).expect("the evidence is valid");
                 assert_eq!(verified.kind(), EvidenceKind::DoubleEndorsement);
                 Some(verified.offender())
             }
@@ -733,10 +765,14 @@ mod tests {
     fn two_pledges_for_one_subject_are_evidence_whether_it_is_derived_here_or_not() {
         let offender = vec![ReplicaIndex::new(1)];
         for knows in [true, false] {
-            assert_eq!(proven(knows, &[b"plan", b"plan"]), [], "a copy");
-            assert_eq!(proven(knows, &[b"forged"]), [], "another opinion");
+            assert_eq!(proven(knows, &[b"plan", b"plan"]), [], "a duplicate is not evidence");
+            assert_eq!(proven(knows, &[b"forged"]), [], "a single differing digest is not evidence");
             assert_eq!(proven(knows, &[b"plan", b"forged"]), offender);
-            assert_eq!(proven(knows, &[b"forged", b"plan", b"plan", b"third"]), offender, "told once");
+            assert_eq!(
+                proven(knows, &[b"forged", b"plan", b"plan", b"third"]),
+                offender,
+                "the evidence is reported only once"
+            );
         }
     }
 

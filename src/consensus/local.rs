@@ -306,7 +306,8 @@ mod tests {
     #[test]
     fn honest_replicas_agree_on_a_stormy_network_beside_a_byzantine_one() {
         for protocol in Protocol::ALL {
-            let mut committee = LocalCommittee::new(protocol, 4, Conditions::STORMY, 7).expect("four");
+            let mut committee = LocalCommittee::new(protocol, 4, Conditions::STORMY, 7)
+                .expect("four is a valid committee size");
             committee.behave(ReplicaIndex::new(3), Behaviour::Byzantine);
             for number in 0..20 {
                 let at = ReplicaIndex::new(number % 3);
@@ -331,7 +332,8 @@ mod tests {
     #[test]
     fn without_a_quorum_nothing_is_committed_and_the_wait_ends() {
         let nothing_arrives = Conditions { lost: 1_000, ..Conditions::CALM };
-        let mut committee = LocalCommittee::new(Protocol::Pbft, 4, nothing_arrives, 1).expect("four");
+        let mut committee = LocalCommittee::new(Protocol::Pbft, 4, nothing_arrives, 1)
+            .expect("four is a valid committee size");
         assert_eq!(committee.agree(ReplicaIndex::new(0), &command(1)), Err(NotCommitted));
     }
 }

@@ -51,17 +51,17 @@ pub enum EndingError {
         error: CertificateError,
     },
     /// The proof is for a different state, or for a state in which the epoch continues.
-    #[error("what was certified does not end the epoch")]
+    #[error("the certified state does not end the epoch")]
     NotAnEnd,
     /// Too few signers remain in the next committee, so the state could be lost with the departing replicas
     /// (rule CONS-E2).
-    #[error("too few of those who certified the end of epoch {0} stay")]
+    #[error("too few signers of epoch {0}'s final checkpoint remain in the next committee")]
     NoHeirs(Epoch),
     /// The next root is not a valid successor of the current root.
     #[error(transparent)]
     Root(#[from] RootError),
     /// The next epoch uses a rules version that this build does not support.
-    #[error("epoch {epoch} goes by rules {rules}, which this program does not know: use a newer one")]
+    #[error("epoch {epoch} uses rules version {rules}, which this build does not support: upgrade quorate")]
     NewerRules {
         /// The epoch that uses the unsupported rules.
         epoch: Epoch,

@@ -195,7 +195,9 @@ mod tests {
         let mut roots = roots();
         roots.push(VerifiedRoot::following(verified_root().before(), &next).expect("its owners have signed"));
         let epochs = EpochChain { roots, endings: BTreeMap::new() };
-        let seat = epochs.seat(Epoch::new(2), &genesis, &replica_keys()[0]).expect("it stays");
+        let seat = epochs
+            .seat(Epoch::new(2), &genesis, &replica_keys()[0])
+            .expect("the replica stays in the committee");
         assert_eq!(seat.genesis.parameters.window, Millis::from_secs(600));
         assert!(Cycle::new(seat).is_ok());
     }
@@ -206,7 +208,7 @@ mod tests {
         let mut next = Root { recovery, ..next_root() };
         next.replicas.pop();
         let ending = Ending::Lost { next: seal(ROOT_TYPE, next.to_bytes(), &owner_keys()) };
-        let ending = borsh::to_vec(&ending).expect("memory takes all");
+        let ending = borsh::to_vec(&ending).expect("writing to memory does not fail");
         for (height, is_closed, follows) in
             [(124, false, false), (124, true, true), (27, false, true), (0, false, true)]
         {

@@ -121,9 +121,9 @@ fn explain_unseen(
     };
     let name = indicator.selector.name.escape_debug();
     match catalog.explain(indicator) {
-        Arrival::Nothing => status.detail = format!("its series {name} was never seen"),
+        Arrival::Nothing => status.detail = format!("no samples of its series {name} have been received"),
         Arrival::Pending(_) if matches!(policy.condition, Condition::Inactivity { .. }) => {
-            status.detail = format!("{name} arrives, but has not risen yet");
+            status.detail = format!("samples of {name} are arriving, but the value has not increased yet");
         }
         Arrival::Pending(detail) => status.detail = detail,
         Arrival::Unusable(detail) => {
@@ -143,7 +143,7 @@ fn undecided(genesis: &Genesis, visibility: &Visibility, catalog: &Catalog) -> V
                 "its reading is unknown, because samples of its source may be missing or reach too few replicas"
                     .to_owned()
             }
-            Undecided::Range(value) => format!("its reading is {value}, which is too wide to decide"),
+            Undecided::Range(value) => format!("its reading is the range {value}, which is too wide to evaluate the condition"),
         };
         status(policy, UNDECIDED, detail)
     });

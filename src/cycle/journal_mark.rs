@@ -40,7 +40,7 @@ mod tests {
         // then the database's.
         let rows = [
             ([2, 0, 0, 0], [2, 0, 0, 0], false, "both are new"),
-            ([2, 0, 0, 0], [2, 0, 0, 5], true, "there were blocks, and the journal is as new"),
+            ([2, 0, 0, 0], [2, 0, 0, 5], true, "blocks were committed, but the journal is empty"),
             ([2, 0, 0, 3], [2, 0, 0, 5], false, "blocks were stored before the first signature"),
             ([2, 0, 0, 5], [2, 7, 0, 5], true, "the signatures are gone"),
             ([2, 6, 0, 5], [2, 7, 0, 5], true, "an older copy"),
@@ -49,7 +49,7 @@ mod tests {
             ([2, 1, 9, 8], [2, 1, 120, 119], true, "an older copy from the same PBFT view"),
             ([2, 1, 9, 8], [2, 1, 9, 119], false, "it fetched blocks without voting, and did not flush them"),
             ([2, 1, 9, 8], [2, 1, 0, 119], false, "the database has no signed height"),
-            ([2, 2, 0, 8], [2, 1, 9, 8], false, "it has asked for the next view since"),
+            ([2, 2, 0, 8], [2, 1, 9, 8], false, "it has since requested the next view"),
             ([3, 0, 0, 0], [2, 7, 0, 5], false, "each epoch has its own journal"),
             ([1, 9, 0, 8], [2, 1, 0, 9], true, "a copy from an earlier epoch"),
         ];

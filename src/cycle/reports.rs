@@ -101,7 +101,7 @@ mod tests {
         let refused = |why| [Change::ReportRefused { replica: ReplicaIndex::new(2), why }];
         let mut hear = |closed: u64, head: &[u8], changes: &[Change]| {
             let evidence = heard.hear(head, changes, Some(WindowIndex::new(closed)), &committee())?;
-            let verified = VerifiedEvidence::verify(evidence, &committee()).expect("it is evidence");
+            let verified = VerifiedEvidence::verify(evidence, &committee()).expect("the evidence is valid");
             Some((verified.offender().place(), verified.kind()))
         };
         assert_eq!(hear(6, &head(7, 1), &refused(ReportRefusal::BadSignature)), None);
@@ -128,14 +128,14 @@ mod tests {
         for far in (5_000..5_100).chain(0..100) {
             assert!(!hear(1_000, far, 1));
         }
-        assert!(hear(1_000, 1_001, 2), "the first one is known still");
+        assert!(hear(1_000, 1_001, 2), "the first report is still stored");
         for window in 1_002..1_200 {
             let closed = window - 1;
             assert!(!hear(closed, window, 1));
             assert!(!hear(closed, 5_000 + window, 1));
             assert!(hear(closed, window, 2), "window {window}");
             if window > 1_008 {
-                assert!(hear(closed, window - 8, 3), "one that is ordered late, on window {}", window - 8);
+                assert!(hear(closed, window - 8, 3), "a report committed late, for window {}", window - 8);
             }
         }
     }

@@ -111,7 +111,7 @@ impl Cycle {
             analyzer = Analyzer::new(state.genesis()); // FOLD-N7, FOLD-N9
         }
         if !analyzer.fits(state.genesis()) {
-            return Err(RestoreError::Unsound("its analysis is not by the policies in force"));
+            return Err(RestoreError::Unsound("its analyzer state does not match the current policies"));
         }
         (self.state, self.analyzer) = (state, analyzer);
         self.collector.expect(self.state.genesis().policies.len());

@@ -166,7 +166,10 @@ impl Cluster {
                 Output::Folded(folded) => said.changes.extend(folded.changes),
                 Output::Decided(decided) => {
                     let of_cycle = |change: &Change| matches!(change, Change::WindowClosed(closed) if closed.cycle == decided.cycle);
-                    assert!(said.changes.iter().any(of_cycle), "a window is told before what it led to");
+                    assert!(
+                        said.changes.iter().any(of_cycle),
+                        "a closed window is emitted before its decisions"
+                    );
                     said.plans.extend(decided.plans.into_iter().map(|(_, plan)| plan));
                 }
                 Output::PlanCertified(plan) => said.certified_plans.push(*plan),
@@ -219,7 +222,9 @@ impl Cluster {
             for receiver in (0..4).filter(|receiver| *receiver != sender) {
                 for endorsement in endorsements.clone() {
                     let from = ReplicaIndex::new(u16::try_from(sender).expect("four"));
-                    self.cycles[receiver].receive(from, endorsement).expect("honest endorsements are taken");
+                    self.cycles[receiver]
+                        .receive(from, endorsement)
+                        .expect("honest endorsements are accepted");
                 }
                 self.collect(receiver);
             }
@@ -282,7 +287,7 @@ fn cycle_of(genesis: &Genesis, committee: &Arc<Committee>, place: u16) -> Cycle 
         me: ReplicaIndex::new(place),
         key: replica_keys()[usize::from(place)].clone(),
     })
-    .expect("the genesis is sound")
+    .expect("the genesis is valid")
 }
 
 const FIRST: u64 = 1000;
@@ -295,7 +300,7 @@ fn a_backlog_becomes_one_logged_plan_that_every_replica_derived_alone() {
     for said in &cluster.said {
         let [plan] = said.plans.as_slice() else { panic!("one plan, not {:?}", said.plans) };
         assert_eq!(plan.desired, DesiredState::Slots { slots: 6 });
-        assert!(said.certified_plans.is_empty(), "nobody else's signature is here yet");
+        assert!(said.certified_plans.is_empty(), "no peer's signature has arrived yet");
     }
     cluster.endorse(&[0, 1, 2, 3]);
     assert!(cluster.said.iter().all(|said| said.certified_plans.len() == 1));
@@ -395,9 +400,12 @@ fn a_replica_that_lies_about_what_it_saw_changes_no_plan_and_is_named_when_it_en
     let mut cluster = Cluster::new();
     cluster.report(FIRST, |_| backlog(2));
     cluster.report(FIRST + 1, |place| backlog(if place == 3 { 1_000_000 } else { 2 }));
-    assert!(cluster.said.iter().all(|said| said.plans.is_empty()), "one liar moves nothing");
+    assert!(cluster.said.iter().all(|said| said.plans.is_empty()), "one lying replica cannot trigger a plan");
     cluster.report(FIRST + 2, |place| backlog(if place == 3 { 0 } else { 40 }));
-    assert!(cluster.said.iter().all(|said| said.plans.len() == 1), "and hides nothing");
+    assert!(
+        cluster.said.iter().all(|said| said.plans.len() == 1),
+        "one lying replica cannot suppress a plan"
+    );
     for endorsement in &mut cluster.said[3].endorsements {
         endorsement.digest = Digest::of(b"forged");
         let pledge = pledge_bytes(&cluster.committee, &endorsement.subject, endorsement.digest);
@@ -422,10 +430,10 @@ fn a_replica_that_starts_again_signs_what_it_signed_before() {
     assert_eq!(again.newest_report(), Some(WindowIndex::new(FIRST)));
     let anything = Unseen::of_any();
     again.report(WindowIndex::new(FIRST), backlog(99), &anything, UnixMillis::new(99_999_999));
-    assert!(again.poll_output().is_none(), "a window is reported once, whatever the summary says");
+    assert!(again.poll_output().is_none(), "a window is reported once, even if the summary differs");
     again.resubmit();
     let Some(Output::Submit(command)) = again.poll_output() else {
-        panic!("the sealed bytes are sent again")
+        panic!("the recorded bytes are sent again")
     };
     let sealed = cluster.said[0].seals.iter().find_map(|seal| match seal {
         Seal::Report { head, .. } => Some(head.clone()),
@@ -504,7 +512,7 @@ fn endorsements_of_what_was_derived_before_a_snapshot_accuse_nobody() {
     let snapshot = cluster.cycles[1].snapshot();
     let mut joined = joined(&cluster, 0, &snapshot);
     for endorsement in endorsements {
-        joined.receive(ReplicaIndex::new(1), endorsement).expect("honest endorsements are taken");
+        joined.receive(ReplicaIndex::new(1), endorsement).expect("honest endorsements are accepted");
     }
     cluster.cycles[0] = joined;
     cluster.report(FIRST + 2, |_| backlog(37));
@@ -541,10 +549,10 @@ fn what_was_derived_before_a_reload_counts_no_more_and_what_peers_said_of_it_cou
     assert!(others.iter().all(|other| other.subject == own.subject && other.digest != own.digest));
     cluster.said[0] = Said::default();
     for other in &others {
-        cluster.cycles[0].receive(other.signer, other.clone()).expect("honest endorsements are taken");
+        cluster.cycles[0].receive(other.signer, other.clone()).expect("honest endorsements are accepted");
     }
     cluster.collect(0);
-    assert_eq!(cluster.said[0].alarms.len(), 3, "each of them says something else");
+    assert_eq!(cluster.said[0].alarms.len(), 3, "each peer endorses a different digest from this replica's");
 
     // Replica 0 restarts from the certified state and applies the committed block.
     cluster.cycles[0].install(&certified).expect("the snapshot is this cluster's");
@@ -554,7 +562,7 @@ fn what_was_derived_before_a_reload_counts_no_more_and_what_peers_said_of_it_cou
     cluster.collect(0);
     let said = &cluster.said[0];
     let [Alarm::OwnContradiction { subject, endorsed, .. }] = said.alarms.as_slice() else {
-        panic!("it endorsed another digest before, and nobody is accused: {:?}", said.alarms)
+        panic!("expected only an alarm about its own earlier endorsement: {:?}", said.alarms)
     };
     assert_eq!((subject, *endorsed), (&own.subject, own.digest));
     assert!(plan_of(said).is_none(), "it endorses one digest for a subject");
@@ -578,7 +586,8 @@ fn the_form_of_a_snapshot_has_its_own_version() {
         cluster.endorse(&[0, 1, 2, 3]);
         let cycle = &cluster.cycles[0];
         let snapshot = cycle.snapshot();
-        let version = u32::from_le_bytes(snapshot[..4].try_into().expect("it begins with its version"));
+        let version =
+            u32::from_le_bytes(snapshot[..4].try_into().expect("the snapshot starts with its version"));
         let analysis = borsh::to_vec(&cycle.analyzer).expect("in memory");
         assert!(snapshot.ends_with(&analysis));
         let form = (version, Digest::of(&analysis).to_string());
@@ -588,7 +597,8 @@ fn the_form_of_a_snapshot_has_its_own_version() {
         assert_eq!(
             form,
             (pinned_version, digest.to_owned()),
-            "raise the version, unless only the sample changed, then pin this; that of rules 1 never changes"
+            "raise the state version (unless only the test data changed), then pin the new digest; the \
+             digest for rules 1 must never change"
         );
     }
 }
@@ -645,10 +655,10 @@ fn nothing_that_a_replica_keeps_grows_with_the_number_of_windows() {
     }
     let plans: usize = cluster.said[0].certified_plans.len();
     assert!(plans > 1, "plans were made");
-    let [half, whole] = kept.as_slice() else { panic!("it was looked twice") };
+    let [half, whole] = kept.as_slice() else { panic!("expected two measurements") };
     for ((seals, bytes), (more_seals, more_bytes)) in half.iter().zip(whole) {
-        assert!(more_seals <= &(seals + 2), "{seals} seals, then {more_seals}");
-        assert!(*more_bytes <= bytes + 4_096, "{bytes} bytes of what is collected, then {more_bytes}");
+        assert!(more_seals <= &(seals + 2), "{seals} signing records, then {more_seals}");
+        assert!(*more_bytes <= bytes + 4_096, "{bytes} bytes in the collector, then {more_bytes}");
     }
 }
 

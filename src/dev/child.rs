@@ -140,7 +140,7 @@ impl Child {
     pub(crate) async fn end(mut self) {
         drop(self.process.stdin.take());
         if tokio::time::timeout(END_TIMEOUT, self.process.wait()).await.is_err() {
-            tracing::warn!(target: LOG_TARGET, child = self.name, "does not end and is killed");
+            tracing::warn!(target: LOG_TARGET, child = self.name, "child process did not exit in time; killing it");
             // Killing fails only if the child has just exited.
             let _ = self.process.kill().await;
         }

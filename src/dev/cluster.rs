@@ -54,15 +54,16 @@ fn edited(path: &Path, founded: &Genesis, speed: Speed) -> Option<String> {
             if now.policies == founded.policies && now.targets == founded.targets {
                 return None;
             }
-            "differs from what this cluster was founded with, which alone changes nothing".to_owned()
+            "has changed since this cluster was created, and editing it has no effect by itself".to_owned()
         }
-        Ok(Err(error)) => format!("differs from what this cluster was founded with: {error}"),
+        Ok(Err(error)) => format!("has changed since this cluster was created: {error}"),
         // A user who deleted the file does not expect it to apply.
         Err(_) if !path.exists() => return None,
-        Err(error) => format!("is not used, and could not be: {error}"),
+        Err(error) => format!("is not in use and cannot be loaded: {error}"),
     };
     Some(format!(
-        "{file} {differs}; `quorate policy show` prints what is in force, `quorate policy apply {file}` changes it"
+        "{file} {differs}; `quorate policy show` prints the active policies, and `quorate policy apply \
+         {file}` applies the file"
     ))
 }
 
@@ -155,7 +156,7 @@ impl DevCluster {
         let cluster = if founded { Some(check_founded(&layout, &plan)?) } else { None };
         let killed = leftovers::await_end(folder.path()).await;
         if killed > 0 {
-            show(Shown::Step(format!("{killed} processes of an earlier start did not end and were killed")));
+            show(Shown::Step(format!("killed {killed} processes from an earlier run that did not exit")));
         }
         ports::check_free(plan.addresses(), plan.base_port, plan.otlp_port)?;
         let (hear, heard) = mpsc::channel(HEARD_QUEUE);
@@ -240,7 +241,9 @@ impl DevCluster {
                     std::fs::read_to_string(&path).map(|text| text.trim_end().to_owned()).map_err(
                         |error| DevError::NotAsFounded {
                             path,
-                            why: format!("{error}; it held the database's URL: give --database-url again"),
+                            why: format!(
+                                "{error}; this file stored the database URL: pass --database-url again"
+                            ),
                         },
                     )?
                 }
@@ -285,7 +288,7 @@ impl DevCluster {
         let (_, root, genesis) = found_with(&founding, keys_for(&founding.policies))?;
         let size = root.committee().size();
         show(Shown::Step(format!(
-            "founded a cluster of {}: {} decide, {} may fail",
+            "created a cluster of {}: quorum is {}, {} may fail",
             counted(size.replicas(), "replica"),
             size.quorum(),
             match size.faults() {
@@ -340,7 +343,7 @@ impl DevCluster {
             return Ok(envelopes);
         }
         for agent in agents(&self.layout, genesis, &format!("http://{}", self.plan.otlp()))? {
-            show(Shown::Step(format!("starting the agent of {}", agent.serves)));
+            show(Shown::Step(format!("starting the agent for {}", agent.serves)));
             let mut arguments = words(["-o", "jsonl", "agent", "run", "--root"]);
             arguments.push(self.layout.root().display().to_string());
             arguments.extend(apis.iter().flat_map(|api| ["--replica".to_owned(), api.clone()]));
@@ -355,10 +358,12 @@ impl DevCluster {
             genesis.targets.iter().map(|target| &target.id).filter(|id| !envelopes.contains_key(*id));
         if let Some(first) = others.next() {
             let have = match others.count() {
-                0 => "has an agent of its own".to_owned(),
-                more => format!("and {more} more have agents of their own"),
+                0 => "has an external agent".to_owned(),
+                more => format!("and {more} more targets have external agents"),
             };
-            show(Shown::Step(format!("{first} {have}, by the policy file: not started here")));
+            show(Shown::Step(format!(
+                "{first} {have} in the policy file, which `quorate dev` does not start"
+            )));
         }
         self.await_said(&event(ready), names, interrupted, show).await?;
         Ok(envelopes)
@@ -420,8 +425,8 @@ impl DevCluster {
                 // Report the exit only once. Dropping the handle stops any remaining processes.
                 self.postgres = None;
                 return Shown::Step(format!(
-                    "Postgres ended ({how}): replicas go on and keep what it misses; to restart it, stop this \
-                     and start it again"
+                    "Postgres exited ({how}): the replicas keep running and retain the data that it \
+                     misses; to restart it, restart `quorate dev`"
                 ));
             }
             let heard = tokio::time::timeout(POSTGRES_POLL, self.heard.recv()).await;
@@ -441,11 +446,15 @@ impl DevCluster {
         let how = child.and_then(Child::has_ended).unwrap_or_else(|| "its output is closed".to_owned());
         match config {
             Some(config) => format!(
-                "{name} ended ({how}); the others go on. To restart it: quorate run --config {}",
+                "{name} exited ({how}); the other processes keep running. To restart it: quorate run \
+                 --config {}",
                 config.display()
             ),
             None => {
-                format!("{name} ended ({how}); the others go on. To restart it: stop this and start it again")
+                format!(
+                    "{name} exited ({how}); the other processes keep running. To restart it: restart \
+                     `quorate dev`"
+                )
             }
         }
     }
@@ -471,7 +480,7 @@ impl DevCluster {
         if let Some(postgres) = self.postgres.take() {
             show(Shown::Step("stopping Postgres".to_owned()));
             if let Err(error) = postgres.stop().await {
-                tracing::warn!(target: LOG_TARGET, %error, "Postgres did not stop in order");
+                tracing::warn!(target: LOG_TARGET, %error, "Postgres did not shut down cleanly");
             }
         }
     }
@@ -509,21 +518,32 @@ fn check_founded(layout: &Layout, plan: &DevPlan) -> Result<Digest, DevError> {
         .map_err(|error| refused(path.clone(), error.to_string()))?;
     let committee = root.committee();
     if committee.size().replicas() != usize::from(plan.replicas) {
-        let why = format!("names {} replicas, and dev.json {}", committee.size().replicas(), plan.replicas);
+        let why = format!(
+            "lists {} replicas, but dev.json specifies {}",
+            committee.size().replicas(),
+            plan.replicas
+        );
         return Err(refused(path, why));
     }
     let path = layout.genesis();
     let genesis = PolicyFile::read(&path)?.genesis(&Completion::default())?;
     if genesis.digest() != root.root().genesis {
-        return Err(refused(path, "not the genesis that root.json commits to".to_owned()));
+        return Err(refused(path, "does not match the genesis digest in root.json".to_owned()));
     }
     for place in 0..plan.replicas {
         let path = layout.replica(place.into()).join("replica.key");
         let key = read_secret_key(&path).map_err(|error| refused(path.clone(), with_causes(&error)))?;
         match committee.place_of(&key.public()) {
             Some(found) if found.place() == place => {}
-            Some(found) => return Err(refused(path, format!("the key of {found}, not of r{place}"))),
-            None => return Err(refused(path, "the key of no replica of root.json".to_owned())),
+            Some(found) => {
+                return Err(refused(path, format!("contains the key of {found}, not of r{place}")));
+            }
+            None => {
+                return Err(refused(
+                    path,
+                    "contains a key that belongs to no replica in root.json".to_owned(),
+                ));
+            }
         }
     }
     Ok(committee.cluster())

@@ -39,11 +39,15 @@ pub enum DatabaseTemplateError {
     Scheme,
     /// The URL has no placeholder, so all replicas would share one database.
     #[error(
-        "must contain {{replica}}, such as postgres://me@localhost/quorate_{{replica}}: each replica has its own"
+        "must contain {{replica}}, such as postgres://me@localhost/quorate_{{replica}}, because each \
+         replica needs a separate database"
     )]
     NoPlaceholder,
     /// The URL has no database name.
-    #[error("names no database, such as quorate_{{replica}} in postgres://me@localhost/quorate_{{replica}}")]
+    #[error(
+        "must include a database name, such as quorate_{{replica}} in \
+         postgres://me@localhost/quorate_{{replica}}"
+    )]
     NoDatabase,
     /// The URL cannot be parsed.
     #[error("is malformed: {0}")]
@@ -73,7 +77,7 @@ impl FromStr for DatabaseTemplate {
             Err(sqlx::Error::Configuration(why)) => {
                 return Err(DatabaseTemplateError::Malformed(why.to_string()));
             }
-            Err(_) => return Err(DatabaseTemplateError::Malformed("it is not a URL of Postgres".to_owned())),
+            Err(_) => return Err(DatabaseTemplateError::Malformed("it is not a Postgres URL".to_owned())),
         };
         if options.get_database().is_none_or(str::is_empty) {
             return Err(DatabaseTemplateError::NoDatabase);
@@ -86,14 +90,15 @@ impl FromStr for DatabaseTemplate {
 #[derive(Debug, thiserror::Error)]
 pub enum DevDatabaseError {
     /// The URL that an earlier run saved cannot be parsed.
-    #[error("the kept URL of replica {replica}'s database is malformed; give --database-url again")]
+    #[error("the saved database URL of replica {replica} is malformed; pass --database-url again")]
     Url {
         /// The replica that the URL belongs to.
         replica: ReplicaIndex,
     },
     /// The server is unreachable.
     #[error(
-        "{database}: Postgres does not answer: {why}; is the server running there, and is the address right?"
+        "{database}: cannot connect to Postgres: {why}; check that the server is running and that the \
+         address is correct"
     )]
     Unreachable {
         /// The database URL, without the password.
@@ -103,8 +108,8 @@ pub enum DevDatabaseError {
     },
     /// The server rejected the connection.
     #[error(
-        "{database}: Postgres refuses the connection: {why}; correct --database-url, or give the password by \
-         PGPASSWORD or a .pgpass file"
+        "{database}: Postgres refused the connection: {why}; correct --database-url, or supply the \
+         password in PGPASSWORD or a .pgpass file"
     )]
     Refused {
         /// The database URL, without the password.
@@ -127,8 +132,9 @@ pub enum DevDatabaseError {
     },
     /// The database belongs to another replica or another cluster.
     #[error(
-        "{database}: belongs to replica {replica} of cluster {cluster}, which is not replica {expected} of this \
-         one; give each replica a database of its own, or drop this one if nothing in it is needed: dropdb {name}"
+        "{database}: belongs to replica {replica} of cluster {cluster}, not to replica {expected} of \
+         this cluster; give each replica a separate database, or drop this one if its data is not \
+         needed: dropdb {name}"
     )]
     Foreign {
         /// The database URL, without the password.
@@ -143,7 +149,7 @@ pub enum DevDatabaseError {
         cluster: String,
     },
     /// The query for the replica that uses the database failed.
-    #[error("{database}: cannot be asked whose it is: {why}")]
+    #[error("{database}: cannot determine which replica uses this database: {why}")]
     Unreadable {
         /// The database URL, without the password.
         database: String,

@@ -25,7 +25,7 @@ pub enum DevError {
     #[error(transparent)]
     Plan(#[from] DevPlanError),
     /// A file of an existing cluster is missing, or has changed since the cluster was created.
-    #[error("{}: {why}; restore it from a copy, or choose another --data-dir", path.display())]
+    #[error("{}: {why}; restore it from a backup, or choose another --data-dir", path.display())]
     NotAsFounded {
         /// The path of the file.
         path: PathBuf,
@@ -69,7 +69,7 @@ pub enum DevError {
     #[error(transparent)]
     Spawn(#[from] SpawnError),
     /// A child process exited before it was ready.
-    #[error("{name} ended before it was ready ({how}); its log, {}, ends with:\n{last_words}", log.display())]
+    #[error("{name} exited before it was ready ({how}); its log, {}, ends with:\n{last_words}", log.display())]
     Ended {
         /// The name of the process.
         name: String,
@@ -82,7 +82,7 @@ pub enum DevError {
     },
     /// Some processes did not become ready in time.
     #[error(
-        "{} not ready, and silent for {} s; the logs are in {}",
+        "{} still not ready after {} s without output; the logs are in {}",
         match missing.as_slice() { [one] => format!("{one} is"), many => format!("{} are", many.join(", ")) },
         READY_TIMEOUT.as_secs(), logs.display()
     )]
@@ -93,6 +93,6 @@ pub enum DevError {
         logs: PathBuf,
     },
     /// The start was interrupted before the cluster was ready.
-    #[error("ended before it was ready")]
+    #[error("interrupted before the cluster was ready")]
     Interrupted,
 }

@@ -23,7 +23,7 @@ pub struct DevFolder {
 #[derive(Debug, thiserror::Error)]
 pub enum DevFolderError {
     /// The directory, or a file in it, cannot be created or opened.
-    #[error("{}: {error}; choose a --data-dir that you may write to", path.display())]
+    #[error("{}: {error}; choose a --data-dir that is writable", path.display())]
     Unusable {
         /// The path of the directory or file.
         path: PathBuf,
@@ -32,7 +32,7 @@ pub enum DevFolderError {
         error: io::Error,
     },
     /// Another `quorate dev` is running in the directory.
-    #[error("{}: another `quorate dev` runs there{holder}, or choose another --data-dir", path.display())]
+    #[error("{}: another `quorate dev` is running in this directory{holder}, or choose another --data-dir", path.display())]
     InUse {
         /// The path of the directory.
         path: PathBuf,
@@ -117,10 +117,10 @@ fn holder(lock: &mut File) -> String {
     let _ = lock.read_to_string(&mut text);
     match serde_json::from_str(&text) {
         Ok(Holder { process, status: Some(status) }) => {
-            format!(" (process {process}, {status}); end it with: kill {process}")
+            format!(" (process {process}, {status}); stop it with: kill {process}")
         }
-        Ok(Holder { process, status: None }) => format!(" (process {process}); end it with: kill {process}"),
-        Err(_) => "; end it".to_owned(),
+        Ok(Holder { process, status: None }) => format!(" (process {process}); stop it with: kill {process}"),
+        Err(_) => "; stop it".to_owned(),
     }
 }
 
@@ -131,13 +131,14 @@ mod tests {
 
     #[test]
     fn the_second_is_told_where_the_first_runs() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let mut first = DevFolder::take(folder.path()).expect("nobody has it");
-        first.tell(Some("http://127.0.0.1:7101/v1/status".to_owned())).expect("the folder is writable");
-        let told = DevFolder::take(folder.path()).expect_err("somebody has it").to_string();
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let mut first = DevFolder::take(folder.path()).expect("the directory is not locked");
+        first.tell(Some("http://127.0.0.1:7101/v1/status".to_owned())).expect("the directory is writable");
+        let told = DevFolder::take(folder.path()).expect_err("the directory is locked").to_string();
         let me = std::process::id();
         let words = format!(
-            "another `quorate dev` runs there (process {me}, http://127.0.0.1:7101/v1/status); end it with: kill {me}, or"
+            "another `quorate dev` is running in this directory (process {me}, \
+             http://127.0.0.1:7101/v1/status); stop it with: kill {me}, or"
         );
         assert!(told.contains(&words), "{told}");
         drop(first);
@@ -146,22 +147,22 @@ mod tests {
 
     #[test]
     fn a_file_where_the_folder_should_be_is_named() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let file = folder.path().join("file");
-        fs::write(&file, "").expect("the folder is writable");
+        fs::write(&file, "").expect("the directory is writable");
         let told = DevFolder::take(&file).expect_err("it is a file").to_string();
         assert!(told.starts_with(&*file.to_string_lossy()) && told.contains("choose a --data-dir"), "{told}");
     }
 
     #[test]
     fn a_log_that_has_grown_too_large_is_put_aside() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let taken = DevFolder::take(folder.path()).expect("nobody has it");
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let taken = DevFolder::take(folder.path()).expect("the directory is not locked");
         let path = folder.path().join("events.jsonl");
         for (bytes, kept) in [(7, 7), (MAX_LOG_BYTES + 1, 0)] {
             // The file is sparse.
-            File::create(&path).and_then(|file| file.set_len(bytes)).expect("the folder is writable");
-            let log = taken.open_log("events.jsonl").expect("the folder is writable");
+            File::create(&path).and_then(|file| file.set_len(bytes)).expect("the directory is writable");
+            let log = taken.open_log("events.jsonl").expect("the directory is writable");
             assert_eq!(log.metadata().expect("it is open").len(), kept);
         }
         assert!(folder.path().join("events.jsonl.previous").exists());

@@ -92,7 +92,7 @@ mod tests {
     fn sleeper(folder: &Path, seconds: &str) -> Child {
         let mut command = Command::new("sleep");
         command.arg(seconds).env(FOLDER_VARIABLE, folder).stdin(Stdio::null());
-        let child = command.spawn().expect("there is a sleep");
+        let child = command.spawn().expect("`sleep` is installed");
         // `spawn` returns while the kernel is still replacing the program: its environment reads as empty until then.
         while of_folder(folder).is_empty() {
             std::thread::sleep(POLL);
@@ -102,20 +102,20 @@ mod tests {
 
     #[tokio::test]
     async fn only_processes_of_the_folder_are_waited_for() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         assert_eq!(await_end(folder.path()).await, 0);
         let mut child = sleeper(folder.path(), "1");
-        let other = tempfile::tempdir().expect("a temporary folder");
+        let other = tempfile::tempdir().expect("a temporary directory");
         assert!(of_folder(other.path()).is_empty());
-        assert_eq!(await_end(folder.path()).await, 0, "it ended by itself");
-        assert!(child.wait().expect("it is ours").success());
+        assert_eq!(await_end(folder.path()).await, 0, "the process exited without being killed");
+        assert!(child.wait().expect("the child can be waited for").success());
     }
 
     #[tokio::test]
     async fn one_that_does_not_end_is_killed_and_told() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let mut child = sleeper(folder.path(), "600");
         assert_eq!(await_end_within(folder.path(), Duration::ZERO).await, 1);
-        assert_eq!(child.wait().expect("it is ours").code(), None);
+        assert_eq!(child.wait().expect("the child can be waited for").code(), None);
     }
 }

@@ -84,8 +84,8 @@ pub(crate) struct Resolved {
 pub enum DevPlanError {
     /// The cluster was created with a different value for a flag.
     #[error(
-        "{}: this cluster was founded with {name} {made}, not {asked}; leave the flag out to resume it, or choose \
-         another --data-dir", folder.display()
+        "{}: this cluster was created with {name} {made}, not {asked}; omit the flag to resume it, or \
+         choose another --data-dir", folder.display()
     )]
     MadeOtherwise {
         /// The cluster directory.
@@ -99,8 +99,8 @@ pub enum DevPlanError {
     },
     /// The directory has a format version that this version of quorate cannot read.
     #[error(
-        "{}: made by quorate {made_by} (folder version {made}); this is quorate {}, which reads version {VERSION} \
-         only; choose another --data-dir, or delete this one if nothing in it is needed",
+        "{}: created by quorate {made_by} (directory format {made}); this is quorate {}, which reads \
+         only format {VERSION}; choose another --data-dir, or delete this one if its data is not needed",
         folder.display(), env!("CARGO_PKG_VERSION")
     )]
     OtherVersion {
@@ -113,7 +113,7 @@ pub enum DevPlanError {
     },
     /// `dev.json` cannot be parsed.
     #[error(
-        "{}: damaged: {why}; restore it from a copy, or choose another --data-dir", path.display()
+        "{}: damaged: {why}; restore it from a backup, or choose another --data-dir", path.display()
     )]
     Damaged {
         /// The path of `dev.json`.
@@ -123,8 +123,8 @@ pub enum DevPlanError {
     },
     /// The directory contains a cluster that `quorate dev` did not create.
     #[error(
-        "{}: holds a cluster (root.json) that `quorate dev` did not found (no dev.json): `quorate run` starts its \
-         replicas; choose another --data-dir", folder.display()
+        "{}: contains a cluster (root.json) that `quorate dev` did not create (no dev.json); start its \
+         replicas with `quorate run`, or choose another --data-dir", folder.display()
     )]
     NotOurs {
         /// The cluster directory.
@@ -132,8 +132,8 @@ pub enum DevPlanError {
     },
     /// Replicas have already run in the directory, but the root is missing.
     #[error(
-        "{}: replicas have run here, but root.json is gone; restore it from a copy (each agent has one in its \
-         `envelopes`), or choose another --data-dir", folder.display()
+        "{}: replicas have run here, but root.json is missing; restore it from a copy (each agent has \
+         one in its `envelopes`), or choose another --data-dir", folder.display()
     )]
     RootLost {
         /// The cluster directory.
@@ -150,8 +150,8 @@ pub enum DevPlanError {
     },
     /// The replicas' ports would exceed 65535.
     #[error(
-        "--base-port {base_port}: {replicas} replicas need the {} ports from there on, and 65535 is the last; choose \
-         at most {}", replicas * 2, 65_536 - u32::from(*replicas) * 2
+        "--base-port {base_port}: {replicas} replicas need {} consecutive ports, which would exceed \
+         port 65535; choose at most {}", replicas * 2, 65_536 - u32::from(*replicas) * 2
     )]
     Ports {
         /// The first of the replicas' ports.
@@ -161,8 +161,8 @@ pub enum DevPlanError {
     },
     /// The relay's port is within the replicas' port range.
     #[error(
-        "--otlp-port {otlp_port}: the replicas take the ports {base_port} to {last}; choose one outside, or another \
-         --base-port"
+        "--otlp-port {otlp_port}: the replicas use ports {base_port} to {last}; choose a port outside \
+         that range, or another --base-port"
     )]
     Overlap {
         /// The relay's port.
@@ -223,7 +223,7 @@ impl DevPlan {
         let replicas = asked.replicas.map(|number| number.to_string());
         let policy = asked.policy.as_ref().map(|path| path.display().to_string());
         let own = self.policy.as_ref().map_or("the default policies".to_owned(), |path| {
-            format!("{} (kept as genesis.toml)", path.display())
+            format!("{} (saved as genesis.toml)", path.display())
         });
         let kept = [
             ("--replicas", self.replicas.to_string(), replicas),
@@ -313,7 +313,7 @@ fn some_replica(layout: &Layout, place: u16) -> Option<PathBuf> {
     Some(layout.replica(usize::from(place))).filter(|folder| folder.exists())
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "it ends an iterator of owned paths")]
+#[expect(clippy::needless_pass_by_value, reason = "it is called on an iterator of owned paths")]
 fn has_signed(replica: PathBuf) -> bool {
     replica.join("journal").exists()
 }
@@ -333,23 +333,23 @@ mod tests {
 
     #[test]
     fn a_founded_cluster_keeps_what_its_root_depends_on_and_moves_its_ports() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let asked = Asked { replicas: Some(5), speed: Some("20".to_owned()), ..Asked::default() };
-        let made = resolve(folder.path(), &asked).expect("a new folder");
+        let made = resolve(folder.path(), &asked).expect("the directory is new");
         assert!(!made.founded && made.plan.replicas == 5 && made.plan.otlp_port == 4318);
-        made.plan.keep(folder.path()).expect("the folder is there");
-        fs::write(folder.path().join("root.json"), "").expect("the folder is there");
+        made.plan.keep(folder.path()).expect("the directory exists");
+        fs::write(folder.path().join("root.json"), "").expect("the directory exists");
 
         let again = resolve(folder.path(), &Asked::default()).expect("resumed");
         assert_eq!(again, Resolved { founded: true, ..made.clone() });
         let moved = resolve(folder.path(), &Asked { base_port: Some(9100), ..Asked::default() });
         assert_eq!(moved.expect("ports may change").plan, DevPlan { base_port: 9100, ..made.plan });
         let rows = [
-            (Asked { replicas: Some(4), ..Asked::default() }, "founded with --replicas 5, not 4"),
-            (Asked { speed: Some("1".to_owned()), ..Asked::default() }, "founded with --speed 20, not 1"),
+            (Asked { replicas: Some(4), ..Asked::default() }, "created with --replicas 5, not 4"),
+            (Asked { speed: Some("1".to_owned()), ..Asked::default() }, "created with --speed 20, not 1"),
             (
                 Asked { policy: Some("my.toml".into()), ..Asked::default() },
-                "founded with --policy the default policies, not my.toml",
+                "created with --policy the default policies, not my.toml",
             ),
         ];
         for (asked, words) in rows {
@@ -360,11 +360,11 @@ mod tests {
 
     #[test]
     fn a_founding_that_was_cut_off_is_done_again_with_the_same_flags_or_others() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let asked = Asked { replicas: Some(7), policy: Some("my.toml".into()), ..Asked::default() };
-        let made = resolve(folder.path(), &asked).expect("a new folder").plan;
-        made.keep(folder.path()).expect("the folder is there");
-        let again = resolve(folder.path(), &Asked::default()).expect("not founded yet");
+        let made = resolve(folder.path(), &asked).expect("the directory is new").plan;
+        made.keep(folder.path()).expect("the directory exists");
+        let again = resolve(folder.path(), &Asked::default()).expect("the cluster is not created yet");
         assert_eq!(again, Resolved { plan: made, founded: false });
         let other = resolve(folder.path(), &Asked { replicas: Some(1), ..Asked::default() });
         assert_eq!(other.expect("nothing depends on it yet").plan.replicas, 1);
@@ -376,19 +376,20 @@ mod tests {
         let old = r#"{"version":1,"replicas":4,"base_port":7100,"otlp_port":4318,"speed":"1"}"#;
         let newer = plan.replace(":2,", ":3,").replace("0.1.0", "9.9.9").replace("null", "null,\"more\":1");
         let rows: &[(&[(&str, &str)], &str)] = &[
-            (&[("dev.json", old)], "quorate of an earlier version (folder version 1)"),
-            (&[("dev.json", &newer)], "made by quorate 9.9.9 (folder version 3)"),
+            (&[("dev.json", old)], "quorate of an earlier version (directory format 1)"),
+            (&[("dev.json", &newer)], "created by quorate 9.9.9 (directory format 3)"),
             (&[("dev.json", &plan[..30])], "dev.json: damaged: EOF"),
             (&[("dev.json", &plan.replace("speed", "sped"))], "dev.json: damaged: unknown field `sped`"),
-            (&[("root.json", "")], "that `quorate dev` did not found (no dev.json)"),
-            (&[("dev.json", plan), ("replicas/r0/journal", "")], "but root.json is gone; restore it"),
+            (&[("root.json", "")], "that `quorate dev` did not create (no dev.json)"),
+            (&[("dev.json", plan), ("replicas/r0/journal", "")], "but root.json is missing; restore it"),
         ];
         for (files, words) in rows {
-            let folder = tempfile::tempdir().expect("a temporary folder");
+            let folder = tempfile::tempdir().expect("a temporary directory");
             for (name, text) in *files {
                 let path = folder.path().join(name);
-                fs::create_dir_all(path.parent().expect("it lies in the folder")).expect("it is ours");
-                fs::write(path, text).expect("it is ours");
+                fs::create_dir_all(path.parent().expect("the path has a parent"))
+                    .expect("the directory is writable");
+                fs::write(path, text).expect("the directory is writable");
             }
             let told = resolve(folder.path(), &Asked::default()).expect_err(words);
             assert!(told.contains(words) && told.contains("choose another --data-dir"), "{told}");
@@ -397,7 +398,7 @@ mod tests {
 
     #[test]
     fn ports_must_fit_and_not_meet() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let refused = |base_port, otlp_port| {
             let asked = Asked { base_port: Some(base_port), otlp_port, ..Asked::default() };
             DevPlan::resolve(folder.path(), &asked)
@@ -412,11 +413,12 @@ mod tests {
 
     #[test]
     fn databases_of_ones_own_are_remembered() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let database = "postgres://me@host/quorate_{replica}".parse().ok();
-        let made = resolve(folder.path(), &Asked { database, ..Asked::default() }).expect("a new folder");
-        made.plan.keep(folder.path()).expect("the folder is there");
-        let again = resolve(folder.path(), &Asked::default()).expect("the folder is ours");
+        let made =
+            resolve(folder.path(), &Asked { database, ..Asked::default() }).expect("the directory is new");
+        made.plan.keep(folder.path()).expect("the directory exists");
+        let again = resolve(folder.path(), &Asked::default()).expect("the directory has saved settings");
         assert_eq!(again.plan.database, DatabaseKind::External);
     }
 }

@@ -183,7 +183,7 @@ impl Plant for ProcessPlant {
         let taken = self.orders.as_ref().map_or(Ok(()), |orders| orders.try_send(order.to_line()));
         if let Err(TrySendError::Full(_)) = taken {
             let why =
-                format!("the plant does not read its standard input: {UNREAD_ORDERS} orders wait there");
+                format!("the plant does not read its standard input: {UNREAD_ORDERS} orders are queued");
             return Err(PlantFailure(why));
         }
         match self.answer() {
@@ -191,18 +191,19 @@ impl Plant for ProcessPlant {
                 PlantAnswer::read(number, &line, span).map_err(|error| PlantFailure(error.to_string()))
             }
             Err(Silence::TooLong) => Err(PlantFailure(format!(
-                "the plant's line {number} is longer than {MAX_LINE_BYTES} bytes; a line is one answer"
+                "the plant's line {number} is longer than {MAX_LINE_BYTES} bytes, the limit for one \
+                 answer"
             ))),
             Err(Silence::Stalled) => Err(PlantFailure(format!(
-                "the plant gave no line {number} within {time_out} ms (--timeout); each order is answered by one line, \
-                 which must be flushed (in Python: print(.., flush=True))"
+                "the plant did not write line {number} within {time_out} ms (--timeout); it must answer each \
+                 order with one line and flush it (in Python: print(.., flush=True))"
             ))),
             Err(Silence::Ended) => {
                 let how = self.end().map_or_else(|| "its output is closed".to_owned(), |s| s.to_string());
                 if self.stopped.load(Relaxed) {
-                    return Err(PlantFailure("it was asked to end".to_owned()));
+                    return Err(PlantFailure("the plant was stopped on request".to_owned()));
                 }
-                Err(PlantFailure(format!("the plant ended before its line {number} ({how})")))
+                Err(PlantFailure(format!("the plant exited before it wrote line {number} ({how})")))
             }
         }
     }

@@ -47,9 +47,9 @@ impl fmt::Display for PortsTaken {
         }
         let mut flags: Vec<_> = self.taken.iter().map(|taken| taken.flag).collect();
         flags.dedup();
-        write!(f, "; end what uses it, or choose another {}", flags.join(" and "))?;
+        write!(f, "; stop the process that uses it, or choose another {}", flags.join(" and "))?;
         match &self.instead {
-            Some(instead) => write!(f, "; free now: {instead}"),
+            Some(instead) => write!(f, "; currently free: {instead}"),
             None => Ok(()),
         }
     }
@@ -177,8 +177,8 @@ mod tests {
         let me = std::process::id();
         let line = format!("127.0.0.1:{base} and 127.0.0.1:{} are taken by ", base + 1);
         assert!(told.starts_with(&line) && told.contains(&format!("(process {me})")), "{told}");
-        assert!(told.contains("end what uses it, or choose another --base-port"), "{told}");
-        assert!(told.contains("free now: --base-port "), "{told}");
+        assert!(told.contains("stop the process that uses it, or choose another --base-port"), "{told}");
+        assert!(told.contains("currently free: --base-port "), "{told}");
         drop((one, two));
         assert_eq!(check_free(addresses(), base, base + 2), Ok(()));
     }

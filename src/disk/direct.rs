@@ -87,7 +87,7 @@ mod tests {
                 assert_eq!(cached, length);
             }
             expected.extend_from_slice(bytes);
-            assert!(fs::read(&path).unwrap() == expected, "after {length} bytes, {offset} off");
+            assert!(fs::read(&path).unwrap() == expected, "after {length} bytes misaligned by {offset}");
         }
     }
 }

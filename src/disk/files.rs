@@ -35,13 +35,13 @@ pub struct FileDisk {
 #[derive(Debug, thiserror::Error)]
 pub enum FileDiskError {
     /// The directory is already locked, by another process or by this one.
-    #[error("{} is in use by another process: stop it, or give this replica its own data folder", path.display())]
+    #[error("{} is in use by another process: stop it, or give this replica its own data directory", path.display())]
     InUse {
         /// The directory's path.
         path: PathBuf,
     },
     /// The directory cannot be created, opened or locked.
-    #[error("{}: the journal's folder cannot be {action}", path.display())]
+    #[error("{}: the journal's directory cannot be {action}", path.display())]
     Io {
         /// The directory's path.
         path: PathBuf,
@@ -160,7 +160,7 @@ impl Disk for FileDisk {
         let file = self.appendable(name)?.file();
         let length = file.metadata().map_err(failed(name))?.len();
         if bytes > length {
-            let error = format!("cannot be cut to {bytes} bytes, it has {length}");
+            let error = format!("cannot truncate the file to {bytes} bytes because it has only {length}");
             return Err(DiskError::Io { name: name.to_owned(), error });
         }
         file.set_len(bytes).map_err(failed(name))

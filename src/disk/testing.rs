@@ -60,7 +60,7 @@ impl MemoryDisk {
                     file.bytes[(synced + from).min(end)..(synced + to).min(end)].fill(0);
                 }
             }
-            assert!(file.bytes.starts_with(&file.durable), "a crash keeps what is durable");
+            assert!(file.bytes.starts_with(&file.durable), "a crash must preserve durable data");
             file.durable.clone_from(&file.bytes);
         }
     }

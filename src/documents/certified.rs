@@ -137,7 +137,7 @@ impl<T: QuorumDocument> Certified<T> {
         let document: T =
             from_strict_json(&signed.body).map_err(|error| CertificateError::Body(error.to_string()))?;
         if document.version() != 1 {
-            return Err(CertificateError::Body(format!("version {} is not known", document.version())));
+            return Err(CertificateError::Body(format!("unsupported format version {}", document.version())));
         }
         if document.cluster() != committee.cluster() {
             return Err(CertificateError::WrongCluster {
@@ -236,7 +236,7 @@ mod tests {
     fn an_advice_is_no_plan_and_a_plan_no_advice() {
         let (plan, keys) = (plan(), replica_keys());
         let advice = Advice::new(plan.clone());
-        assert_eq!(advice.to_bytes(), plan.to_bytes(), "they differ by their type alone");
+        assert_eq!(advice.to_bytes(), plan.to_bytes(), "advice and plan differ only in their DSSE type");
         let envelope = seal(ADVICE_TYPE, advice.to_bytes(), &keys);
         let certified = Certified::<Advice>::verify(&envelope, &committee()).expect("a quorum signed it");
         assert_eq!(certified.document().plan(), &plan);

@@ -105,7 +105,7 @@ impl fmt::Display for Interval {
 impl fmt::Display for Claim {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { target, seq, receipt, series } = self;
-        write!(f, "{target} by {series}, receipt {receipt:?} for plan {seq}")
+        write!(f, "{target} (series {series}, receipt {receipt:?} for plan {seq})")
     }
 }
 
@@ -180,7 +180,8 @@ pub enum Certainty {
 
 impl Symptom {
     /// All symptom kinds.
-    pub const ALL: [Self; Self::VARIANTS.len()] = *Self::VARIANTS.first_chunk().expect("as many");
+    pub const ALL: [Self; Self::VARIANTS.len()] =
+        *Self::VARIANTS.first_chunk().expect("the length is the number of variants");
 
     /// Returns how reliable a finding with this symptom is.
     #[must_use]
@@ -262,17 +263,18 @@ impl fmt::Display for Finding {
             Symptom::Novelty => {
                 write!(
                     f,
-                    " {seen}, while the mean of the last 300 values is {against}: that was never so before"
+                    " {seen} while the mean of the last 300 values is {against}; this combination has \
+                     not occurred before"
                 )
             }
             Symptom::Holt | Symptom::Outlier => write!(f, " {seen} where {against} was predicted"),
-            Symptom::Range => write!(f, " {seen}, past {against}, which all earlier values kept"),
-            Symptom::LevelShift => write!(f, " {seen}, where the level was {against}"),
+            Symptom::Range => write!(f, " {seen}, beyond the previous extreme of {against}"),
+            Symptom::LevelShift => write!(f, " {seen}; the previous level was {against}"),
             Symptom::BurnRate => {
-                write!(f, " {seen} times what the error budget allows, where {against} times is too fast")
+                write!(f, " {seen} times the rate that the error budget allows (threshold: {against})")
             }
-            Symptom::Limit => write!(f, " in {seen} s, where {against} s is too soon"),
-            Symptom::Stall => write!(f, " of {seen} s, where at most {against} s are usual"),
+            Symptom::Limit => write!(f, " reached in {seen} s (threshold: {against} s)"),
+            Symptom::Stall => write!(f, " for {seen} s (usually at most {against} s)"),
             Symptom::Threshold
             | Symptom::Absence
             | Symptom::Disputed

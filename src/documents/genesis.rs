@@ -175,10 +175,10 @@ fn check_sources(sources: &[BoundSource]) -> Result<(), GenesisError> {
         return Err(GenesisError::TooMany { what: "sources", got: sources.len(), most: MAX_SOURCES });
     }
     if !sources.is_sorted_by(|earlier, later| earlier.id < later.id) {
-        return Err(GenesisError::Sources("they must be sorted by name, each once"));
+        return Err(GenesisError::Sources("the list must be sorted by name, without duplicates"));
     }
     if sources.iter().any(|source| source.owner.is_empty()) {
-        return Err(GenesisError::Sources("one belongs to no owner; leave it out"));
+        return Err(GenesisError::Sources("a source has no owner; remove it from the list"));
     }
     Ok(())
 }
@@ -206,7 +206,7 @@ pub enum GenesisError {
         most: usize,
     },
     /// The targets are not sorted by name, or a name appears twice.
-    #[error("targets must be sorted by name, each once: {later} stands after {earlier}")]
+    #[error("targets must be sorted by name, without duplicates: {later} comes after {earlier}")]
     TargetOrder {
         /// The target that is listed first.
         earlier: TargetId,
@@ -225,7 +225,7 @@ pub enum GenesisError {
     #[error("sources: {0}")]
     Sources(&'static str),
     /// A policy names a witness that does not exist.
-    #[error("policy {policy:?}: there is no policy {witness:?} to be its witness")]
+    #[error("policy {policy:?}: its witness {witness:?} is not a known policy")]
     UnknownWitness {
         /// The name of the invalid policy.
         policy: String,
@@ -233,7 +233,7 @@ pub enum GenesisError {
         witness: String,
     },
     /// A policy's name is empty, too long or not unique.
-    #[error("policy {name:?}: a policy's name has 1 to 64 bytes and stands only once")]
+    #[error("policy {name:?}: a policy's name must be unique and 1 to 64 bytes long")]
     PolicyName {
         /// The invalid policy name.
         name: String,
@@ -276,18 +276,19 @@ fn check_targets(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
         if bytes + HEAD_FRAME_BYTES > MAX_DOCUMENT_BYTES
             && let Some(first) = shard.first()
         {
-            let why = "the names from here on are too long for one head of 64 KiB";
+            let why = "the target names in the shard that starts here are too long for one head of 64 KiB; \
+                 shorten them";
             return Err(GenesisError::Target { target: first.id.clone(), why });
         }
     }
     for target in targets {
         let refused = |why| GenesisError::Target { target: target.id.clone(), why };
         if target.kind == TargetKind::Removed && !rules.reconfigures_within_an_epoch() {
-            return Err(refused("this cluster has rules 1, where a target cannot be removed"));
+            return Err(refused("removing a target needs rules 2, but this cluster uses rules 1"));
         }
         if !rules.targets_have_labels_and_mode() && (!target.labels.is_empty() || target.mode == Mode::Shadow)
         {
-            return Err(refused("this cluster has rules 1, where targets have no labels and no `mode`"));
+            return Err(refused("target labels and `mode` need rules 2, but this cluster uses rules 1"));
         }
         check_kind(&target.kind).map_err(refused)?;
         check_labels(&target.labels).map_err(refused)?;
@@ -298,15 +299,15 @@ fn check_targets(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
             return Err(refused("cooldown must be at most 1 hour"));
         }
         if target.owner.is_empty() {
-            return Err(refused("it belongs to no owner"));
+            return Err(refused("the target has no owner"));
         }
         if !target.seen.is_empty()
             && !matches!(target.kind, TargetKind::Pool { .. } | TargetKind::Number { .. })
         {
-            return Err(refused("only a pool and a number are seen by series, and it is neither"));
+            return Err(refused("only pool and number targets can list series that measure their value"));
         }
         if target.seen.len() > MAX_SEEN_SERIES {
-            return Err(refused("at most 8 series may say how much it has"));
+            return Err(refused("at most 8 series may measure a target's value"));
         }
     }
     Ok(())
@@ -339,9 +340,8 @@ pub fn check_labels(labels: &Labels) -> Result<(), &'static str> {
     if labels.len() <= MAX_LABELS && labels.keys().all(is_key) && labels.values().all(is_text) {
         return Ok(());
     }
-    Err(
-        "a target has at most 8 labels, with keys of letters, digits and `_`, and values of 1 to 255 bytes without control characters",
-    )
+    Err("a target may have at most 8 labels; keys may contain only letters, digits and `_`, and values \
+         must be 1 to 255 bytes without control characters")
 }
 
 /// Checks that a target's bounds are consistent and allow plans.
@@ -366,15 +366,15 @@ pub fn check_kind(kind: &TargetKind) -> Result<(), &'static str> {
         TargetKind::Tasks { most, within }
             if !(1..=MOST_RETRIES).contains(most) || *within == Millis::ZERO =>
         {
-            Err("most must be from 1 to 100, and within more than 0")
+            Err("`most` must be from 1 to 100, and `within` must be more than 0")
         }
         TargetKind::Choice { values, .. } if !(2..=MOST_CHOICES).contains(&values.len()) => {
-            Err("values must be 2 to 32 names")
+            Err("`values` must list 2 to 32 names")
         }
         TargetKind::Choice { values, .. }
             if (1..values.len()).any(|at| values[..at].contains(&values[at])) =>
         {
-            Err("a name stands twice among the values")
+            Err("`values` contains a duplicate name")
         }
         TargetKind::Choice { initial, values } if !values.contains(initial) => {
             Err("initial must be one of the values")

@@ -166,7 +166,7 @@ impl Index<&str> for Attributes {
     type Output = AttributeValue;
 
     fn index(&self, name: &str) -> &AttributeValue {
-        self.get(name).expect("the caller knows that it is there")
+        self.get(name).expect("no attribute with this name")
     }
 }
 
@@ -402,15 +402,15 @@ impl MissedSources {
         let unheard = match &self.unheard {
             Unheard::Nobody => Vec::new(),
             Unheard::Of(sources) if sources.is_empty() => {
-                vec!["whether sources are silent that no policy names".to_owned()]
+                vec!["silence checks on sources that no policy names".to_owned()]
             }
             Unheard::Of(sources) => {
-                sources.iter().map(|source| format!("whether {source} is silent")).collect()
+                sources.iter().map(|source| format!("silence checks on {source}")).collect()
             }
-            Unheard::Anybody => vec!["whether any source is silent".to_owned()],
+            Unheard::Anybody => vec!["silence checks on any source".to_owned()],
             Unheard::Marked { bits, .. } => {
                 let sources: u32 = bits.iter().map(|byte| byte.count_ones()).sum();
-                vec![format!("whether {sources} sources are silent")]
+                vec![format!("silence checks on {sources} sources")]
             }
         };
         self.named.iter().map(ToString::to_string).chain(unnamed).chain(unheard).collect()

@@ -105,13 +105,13 @@ impl fmt::Display for DesiredState {
             Self::Running {} => f.write_str("running"),
             Self::Retried { after, until } if until <= after => f.write_str("nothing retried"),
             Self::Retried { after, until } => {
-                write!(f, "failures from {} to {} ms retried", after.as_millis(), until.as_millis())
+                write!(f, "retry of failures from {} to {} (Unix ms)", after.as_millis(), until.as_millis())
             }
             Self::Number { value } => value.fmt(f),
             Self::Chosen { choice } => choice.fmt(f),
-            Self::Untold {} => f.write_str("nothing told"),
+            Self::Untold {} => f.write_str("no notification sent"),
             Self::Told { policy, since } => {
-                write!(f, "people told of {policy}, which lasts since {} ms", since.as_millis())
+                write!(f, "notify: {policy}, firing since {} (Unix ms)", since.as_millis())
             }
         }
     }

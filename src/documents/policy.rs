@@ -73,7 +73,8 @@ pub enum Statistic {
 
 impl Statistic {
     /// Every statistic, in order.
-    pub const ALL: [Self; Self::VARIANTS.len()] = *Self::VARIANTS.first_chunk().expect("as many");
+    pub const ALL: [Self; Self::VARIANTS.len()] =
+        *Self::VARIANTS.first_chunk().expect("the length is the number of variants");
 
     /// Returns the statistic's name as used in policy files and in the store.
     #[must_use]

@@ -114,7 +114,7 @@ pub struct Receipt {
     pub lost_receipts: u64,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde hands over references")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes the field by reference")]
 const fn is_zero(number: &u64) -> bool {
     *number == 0
 }
@@ -145,7 +145,7 @@ pub enum ReceiptError {
     #[error(transparent)]
     Envelope(#[from] EnvelopeError),
     /// More than one agent signed.
-    #[error("{0} agents signed; a receipt carries the signature of exactly one")]
+    #[error("{0} agents signed the receipt; it must have exactly one signature")]
     Signatures(usize),
     /// The agent signed bytes that are not a receipt.
     #[error("the body is malformed: {0}")]
@@ -230,7 +230,7 @@ pub fn claimed_target(envelope_bytes: &[u8]) -> Result<TargetId, ReceiptError> {
 fn parse(body: &[u8]) -> Result<Receipt, ReceiptError> {
     let receipt: Receipt = from_strict_json(body).map_err(|error| ReceiptError::Body(error.to_string()))?;
     if receipt.v != 1 {
-        return Err(ReceiptError::Body(format!("version {} is not known", receipt.v)));
+        return Err(ReceiptError::Body(format!("unsupported format version {}", receipt.v)));
     }
     Ok(receipt)
 }

@@ -187,10 +187,10 @@ impl Root {
     fn first_owners(&self) -> Result<Vec<PublicKey>, RootError> {
         let refused = |why: &str| Err(RootError::Body(why.to_owned()));
         if self.v != 1 || self.epoch != Epoch::new(1) {
-            return refused("a first root has v 1 and epoch 1");
+            return refused("the first root must have `v` 1 and `epoch` 1");
         }
         if self.cluster != Digest::ZERO || self.prev != Digest::ZERO {
-            return refused("a first root has zeros as cluster and prev");
+            return refused("the first root must have all-zero `cluster` and `prev` digests");
         }
         let is_first = self.rules.is_none()
             && is_usual(&self.protocol)
@@ -199,7 +199,8 @@ impl Root {
             && !self.standby;
         if self.replicas.iter().any(|replica| replica.address.is_some()) || !is_first {
             return refused(
-                "a first root has neither addresses nor rules nor a protocol nor parameters, and follows nothing",
+                "the first root must not set addresses, rules, protocol, parameters, recovery or \
+                 standby",
             );
         }
         self.owner_keys()
@@ -353,7 +354,7 @@ impl Operators {
             return Err(GenesisMismatch::TooFewOperators {
                 policy: policy.name.clone(),
                 needed,
-                owner: required.map_or_else(String::new, |owner| format!(", {owner} among them")),
+                owner: required.map_or_else(String::new, |owner| format!(", including {owner}")),
                 known: acting.into_iter().collect::<Vec<_>>().join(", "),
             });
         }
@@ -403,7 +404,7 @@ pub enum RootError {
     #[error("root: the body is malformed: {0}")]
     Body(String),
     /// A public key in the root is invalid.
-    #[error("root: the key of {who}: {error}")]
+    #[error("root: invalid key for {who}: {error}")]
     Key {
         /// The name of the owner or operator that the key is listed for. For a replica, its owner.
         who: String,
@@ -414,10 +415,10 @@ pub enum RootError {
     #[error("root: {0}")]
     Committee(#[from] CommitteeError),
     /// The signing key does not belong to an owner.
-    #[error("the key is not one of the root's owners'")]
+    #[error("the key does not belong to any of the root's owners")]
     NotAnOwner,
     /// The root is not for the epoch after the current one.
-    #[error("root: it is for epoch {got}, but only a root for epoch {expected} can come next")]
+    #[error("root: it is for epoch {got}, but the next epoch is {expected}")]
     NotTheNextEpoch {
         /// The epoch in the root.
         got: Epoch,
@@ -425,13 +426,13 @@ pub enum RootError {
         expected: Epoch,
     },
     /// The root names a different cluster, previous root or genesis.
-    #[error("root: it follows another root than the one before it; a new root must be proposed again")]
+    #[error("root: it does not follow the current root of this cluster; propose a new root")]
     OtherPredecessor,
     /// The root is not the predecessor that the root of the given epoch names.
-    #[error("root: it is not the one before the root of epoch {0}")]
+    #[error("root: it is not the predecessor of the root of epoch {0}")]
     NotThePredecessor(Epoch),
     /// Fewer owners have signed than the threshold requires.
-    #[error("root: {got} of {whose} owners have signed, and {needed} must")]
+    #[error("root: only {got} of {whose} owners have signed; {needed} are required")]
     TooFewOwners {
         /// The set of owners that is below its threshold: the current root's or the next root's.
         whose: &'static str,
@@ -442,7 +443,8 @@ pub enum RootError {
     },
     /// The existing signatures are for a root with different contents.
     #[error(
-        "the signatures so far are for another root: the draft has changed since, so all owners must sign anew"
+        "the existing signatures are for a different root; the draft has changed, so all owners must \
+         sign again"
     )]
     OtherRoot,
 }
@@ -550,7 +552,8 @@ pub enum GenesisMismatch {
     },
     /// There are too few operators to approve a policy's plans.
     #[error(
-        "policy {policy:?} needs approvals of {needed} owners' operators{owner}, and the root's operators act for: {known}"
+        "policy {policy:?} needs approvals from operators of {needed} owners{owner}, but only these \
+         owners have operators in the root: {known}"
     )]
     TooFewOperators {
         /// The name of the policy.
@@ -563,7 +566,10 @@ pub enum GenesisMismatch {
         known: String,
     },
     /// An agent's key also belongs to a replica, an owner or an operator.
-    #[error("target {target}: its agent has the key of a replica, an owner or an operator; give it its own")]
+    #[error(
+        "target {target}: its agent key also belongs to a replica, an owner or an operator; give the agent \
+         a separate key"
+    )]
     AgentKeyTaken {
         /// The target whose agent key is reused.
         target: TargetId,
@@ -585,11 +591,11 @@ fn check_roles(
     }
     let keys: BTreeSet<&PublicKey> = owners.iter().chain(replicas).chain(operators).collect();
     if keys.len() != owners.len() + replicas.len() + operators.len() {
-        return refused("a key stands twice".to_owned());
+        return refused("the same key appears twice".to_owned());
     }
     for (replica, key) in root.replicas.iter().zip(replicas) {
         if replica.keyid != key.id() {
-            return refused(format!("keyid {} is not its key's", replica.keyid));
+            return refused(format!("keyid {} does not match the replica's public key", replica.keyid));
         }
         if !names.contains(replica.owner.as_str()) {
             return refused(format!("replica {} does not belong to any of the owners", replica.keyid));
@@ -610,7 +616,8 @@ fn check_operators(root: &Root) -> Result<(), RootError> {
         let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/:@".contains(&byte);
         if !(1..=MAX_OPERATOR_NAME_BYTES).contains(&name.len()) || !name.bytes().all(plain) {
             return refused(format!(
-                "operator {name:?}: a name has 1 to {MAX_OPERATOR_NAME_BYTES} characters of a-z A-Z 0-9 . _ - / : @"
+                "operator {name:?}: the name must be 1 to {MAX_OPERATOR_NAME_BYTES} characters of a-z \
+                 A-Z 0-9 . _ - / : @"
             ));
         }
         if !names.insert(name) {
@@ -642,13 +649,13 @@ mod tests {
 
     #[test]
     fn the_first_root_makes_the_cluster_and_its_committee() {
-        let verified = first(&root()).expect("the root is well made");
+        let verified = first(&root()).expect("the root is valid");
         assert_eq!(verified.committee().cluster(), Digest::of(&root().to_bytes()));
         assert_eq!(verified.committee().epoch(), Epoch::new(1));
         assert_eq!(verified.committee().size().replicas(), 4);
         assert_eq!(verified.root(), &root());
         let key = operator_keys()[1].public();
-        let operator = verified.operators().by_key(key.id()).expect("it stands in the root");
+        let operator = verified.operators().by_key(key.id()).expect("the operator is listed in the root");
         assert_eq!((operator.name.as_str(), operator.owner.as_str(), operator.key), ("bea", "owner-1", key));
     }
 
@@ -687,7 +694,7 @@ mod tests {
                 root.replicas[0].ed25519 = root.owners[0].ed25519;
                 root.replicas[0].keyid = Digest::of(root.owners[0].ed25519.as_bytes());
             }),
-            ("a replica of nobody", |root| root.replicas[0].owner = "stranger".to_owned()),
+            ("a replica with an unknown owner", |root| root.replicas[0].owner = "stranger".to_owned()),
             ("a wrong keyid", |root| root.replicas[0].keyid = Digest::of(b"x")),
             ("a key of small order", |root| root.replicas[0].ed25519 = Digest::ZERO),
             ("no replicas", |root| root.replicas.clear()),
@@ -699,7 +706,7 @@ mod tests {
             }),
             ("an operator with an owner's key", |root| root.operators[0].ed25519 = root.owners[2].ed25519),
             ("an operator with a replica's key", |root| root.operators[0].ed25519 = root.replicas[2].ed25519),
-            ("an operator of nobody", |root| root.operators[0].owner = "stranger".to_owned()),
+            ("an operator with an unknown owner", |root| root.operators[0].owner = "stranger".to_owned()),
             ("an operator without a name", |root| root.operators[0].name.clear()),
             ("too many operators", |root| {
                 for seed in 100..100 + 65 {

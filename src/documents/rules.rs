@@ -90,7 +90,8 @@ impl Rules {
         if first == NEVER_UNNUMBERED {
             let number = u32::deserialize_reader(reader)?;
             let unknown = || {
-                let why = format!("it is of rules {number}, which this version of quorate does not know");
+                let why =
+                    format!("the data uses rules {number}, which this version of quorate does not support");
                 io::Error::new(io::ErrorKind::InvalidData, why)
             };
             rules = Self::numbered(number).filter(|rules| rules.is_numbered()).ok_or_else(unknown)?;

@@ -504,7 +504,7 @@ mod tests {
         }
         feed.restart_plans([Arc::new(logged(7))]);
         assert_eq!(numbers(&feed, 0), [7]);
-        assert!(feed.log_plan(logged(8)), "and it goes on from there");
+        assert!(feed.log_plan(logged(8)), "logging continues from the restored plan");
         assert_eq!(numbers(&feed, 0), [7, 8]);
     }
 
@@ -517,7 +517,10 @@ mod tests {
         feed.recall(Recalled { plans: [3, 7, 9].map(logged).into(), bundles: vec![Arc::clone(&bundle)] });
         assert_eq!(numbers(&feed, 0), [3, 7, 9]);
         assert_eq!(feed.bundle(Digest::of(&bundle)), Some(&bundle));
-        assert!(!feed.log_plan(logged(9)) && feed.log_plan(logged(10)), "it goes on from the newest");
+        assert!(
+            !feed.log_plan(logged(9)) && feed.log_plan(logged(10)),
+            "logging continues from the newest plan"
+        );
         let many: Vec<_> = (20..20 + PLANS_KEPT_PER_TARGET as u64).map(logged).collect();
         feed.recall(Recalled { plans: many, bundles: Vec::new() });
         assert_eq!(numbers(&feed, 0)[0], 20);

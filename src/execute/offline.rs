@@ -37,7 +37,7 @@ pub enum DocumentsRefusal {
     #[error("plan: {0}")]
     PlanFields(&'static str),
     /// The plan's states violate its own limits.
-    #[error("plan: it breaks the limits it carries")]
+    #[error("plan: its states violate its own limits")]
     Limits,
     /// The head's certificate is invalid.
     #[error("head: {0}")]

@@ -178,10 +178,10 @@ pub enum EvidenceError {
     #[error("{0} is not in the committee")]
     Stranger(ReplicaIndex),
     /// A statement's bytes cannot be decoded as any known kind of statement.
-    #[error("a statement's bytes are none that a replica signs")]
+    #[error("a statement cannot be decoded as any kind that replicas sign")]
     NoStatement,
     /// A statement belongs to a different cluster, epoch or protocol.
-    #[error("a statement is of another cluster, epoch or protocol than the root's committee")]
+    #[error("a statement belongs to a different cluster, epoch or protocol than the root's committee")]
     Elsewhere,
     /// A signature does not verify.
     #[error("a signature of {0} does not verify")]
@@ -191,16 +191,16 @@ pub enum EvidenceError {
     #[error("the statements do not contradict each other")]
     NoContradiction,
     /// The two statements are not sorted by their bytes.
-    #[error("the statements are not in the order of their bytes")]
+    #[error("the two statements must be sorted by their bytes")]
     OutOfOrder,
     /// The certificates differ from those that the proposal's signature covers.
-    #[error("the certificates are not those that were signed")]
+    #[error("the certificates differ from those that the proposal's signature covers")]
     OtherCertificates,
     /// The proposal's certificates are valid, so there is no offence.
-    #[error("the certificates verify, so nothing is wrong with the proposal")]
+    #[error("the proposal's certificates are valid, so it proves no offence")]
     CertificatesVerify,
     /// The offence, replica or committee named in the document differs from what its statements prove.
-    #[error("the document says {claimed:?}, and its statements say {proven:?}")]
+    #[error("the document claims {claimed:?}, but its statements prove {proven:?}")]
     OtherClaim {
         /// The claim made in the document.
         claimed: String,
@@ -391,7 +391,7 @@ impl SignedText {
     fn read(&self) -> Result<SignedStatement, EvidenceError> {
         let signature: [u8; 64] = decode("signature", &self.signature)?
             .try_into()
-            .map_err(|_| EvidenceError::Malformed("a signature has 64 bytes".to_owned()))?;
+            .map_err(|_| EvidenceError::Malformed("a signature must be 64 bytes long".to_owned()))?;
         let bytes = decode("statement", &self.statement)?;
         Ok(SignedStatement { bytes, signature: Signature::from_bytes(signature) })
     }
@@ -410,7 +410,7 @@ impl EvidenceDocument {
                 Ok(Evidence::InvalidCertificate { offender, proposal: proposal.read()?, certificates })
             }
             _ => Err(EvidenceError::Malformed(
-                "it holds neither two statements nor one with certificates".to_owned(),
+                "expected either two statements, or one statement with certificates".to_owned(),
             )),
         }
     }
@@ -649,7 +649,7 @@ impl Signed {
 }
 
 #[derive(BorshDeserialize)]
-#[expect(dead_code, reason = "all that is signed is read, so that nothing else can stand there")]
+#[expect(dead_code, reason = "every signed field is decoded, so that no other bytes are accepted")]
 struct Vote {
     view: View,
     height: Height,
@@ -657,7 +657,7 @@ struct Vote {
 }
 
 #[derive(BorshDeserialize)]
-#[expect(dead_code, reason = "all that is signed is read, so that nothing else can stand there")]
+#[expect(dead_code, reason = "every signed field is decoded, so that no other bytes are accepted")]
 struct Proposal {
     view: View,
     block: Digest,
@@ -665,21 +665,21 @@ struct Proposal {
 }
 
 #[derive(BorshDeserialize)]
-#[expect(dead_code, reason = "all that is signed is read, so that nothing else can stand there")]
+#[expect(dead_code, reason = "every signed field is decoded, so that no other bytes are accepted")]
 struct Timeout {
     view: View,
     high_qc_view: View,
 }
 
 #[derive(BorshDeserialize)]
-#[expect(dead_code, reason = "all that is signed is read, so that nothing else can stand there")]
+#[expect(dead_code, reason = "every signed field is decoded, so that no other bytes are accepted")]
 struct Change {
     view: View,
     certificates: Digest,
 }
 
 #[derive(BorshDeserialize)]
-#[expect(dead_code, reason = "all that is signed is read, so that nothing else can stand there")]
+#[expect(dead_code, reason = "every signed field is decoded, so that no other bytes are accepted")]
 struct Endorsement {
     kind: DocumentKind,
     number: u64,
@@ -688,7 +688,7 @@ struct Endorsement {
 }
 
 #[derive(BorshDeserialize)]
-#[expect(dead_code, reason = "all that is signed is read, so that nothing else can stand there")]
+#[expect(dead_code, reason = "every signed field is decoded, so that no other bytes are accepted")]
 struct Checkpoint {
     height: Height,
     view: View,
@@ -697,7 +697,7 @@ struct Checkpoint {
 }
 
 #[derive(BorshDeserialize)]
-#[expect(dead_code, reason = "all that is signed is read, so that nothing else can stand there")]
+#[expect(dead_code, reason = "every signed field is decoded, so that no other bytes are accepted")]
 struct Conduct {
     observer: ReplicaIndex,
     window: WindowIndex,

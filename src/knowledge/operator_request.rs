@@ -243,7 +243,7 @@ pub enum OperatorRequestError {
     #[error(transparent)]
     Envelope(#[from] EnvelopeError),
     /// More than one operator signed the request.
-    #[error("{0} operators signed; a request carries the signature of exactly one")]
+    #[error("the request is signed by {0} operators; it must be signed by exactly one")]
     Signatures(usize),
     /// The signed body is not a valid request.
     #[error("the body is malformed: {0}")]
@@ -360,7 +360,7 @@ fn parse(body: &[u8]) -> Result<OperatorRequest, OperatorRequestError> {
     let refused = OperatorRequestError::Body;
     let request: OperatorRequest = from_strict_json(body).map_err(|error| refused(error.to_string()))?;
     if request.v != 1 {
-        return Err(refused(format!("version {} is not known", request.v)));
+        return Err(refused(format!("version {} is not supported", request.v)));
     }
     match &request.request {
         OperatorAction::Stop { targets: Selection::These(names), .. }
@@ -368,16 +368,19 @@ fn parse(body: &[u8]) -> Result<OperatorRequest, OperatorRequestError> {
         | OperatorAction::ChangeAgents { targets: names, .. }
             if names.is_empty() =>
         {
-            Err(refused("it names no target".to_owned()))
+            Err(refused("the request must name at least one target".to_owned()))
         }
         OperatorAction::ChangeAgents { bind, unbind, .. }
             if bind.map(|key| Digest::of(key.as_bytes())) == *unbind =>
         {
-            Err(refused("it needs a key to bind, another to unbind, or both".to_owned()))
+            Err(refused("the request must name a key to bind, a different key to unbind, or both".to_owned()))
         }
-        OperatorAction::Resume { seen, .. } if seen.is_empty() || seen.len() > MAX_OPERATORS => Err(refused(
-            format!("it has seen stops of {} operators; 1 to {MAX_OPERATORS} are allowed", seen.len()),
-        )),
+        OperatorAction::Resume { seen, .. } if seen.is_empty() || seen.len() > MAX_OPERATORS => {
+            Err(refused(format!(
+                "the resume request lists stops by {} operators; 1 to {MAX_OPERATORS} are allowed",
+                seen.len()
+            )))
+        }
         OperatorAction::Stop { .. }
         | OperatorAction::Resume { .. }
         | OperatorAction::BindAgent { .. }
@@ -403,7 +406,7 @@ impl fmt::Display for OperatorAction {
                 write!(f, "bind agent key {ed25519} to {target}")
             }
             Self::BindAgent { target, ed25519, replaces: Some(keyid) } => {
-                write!(f, "bind agent key {ed25519} to {target} in the place of keyid {keyid}")
+                write!(f, "bind agent key {ed25519} to {target}, replacing keyid {keyid}")
             }
             Self::UnbindAgent { target, keyid } => {
                 write!(f, "unbind the agent key with keyid {keyid} from {target}")
@@ -415,7 +418,7 @@ impl fmt::Display for OperatorAction {
             }
             Self::ChangePolicies { policies, targets, sources, times, .. } => {
                 let (kept, new) = policies.counts();
-                write!(f, "change the policies: {kept} stay as they are, {new} are new or changed")?;
+                write!(f, "change the policies: {kept} unchanged, {new} new or changed")?;
                 if let Some(TargetChange { targets, .. }) = targets {
                     let names = some_names(targets.iter().map(|target| &target.id));
                     write!(f, "; change, add or remove the targets {names}")?;
@@ -423,10 +426,10 @@ impl fmt::Display for OperatorAction {
                 if sources.is_some() {
                     f.write_str("; change the owners of sources")?;
                 }
-                if times.is_some() { f.write_str("; change times") } else { Ok(()) }
+                if times.is_some() { f.write_str("; change the timing parameters") } else { Ok(()) }
             }
             Self::Conduct { motion } => motion.fmt(f),
-            Self::WithdrawPolicies {} => f.write_str("withdraw the signature for other policies"),
+            Self::WithdrawPolicies {} => f.write_str("withdraw the signature from the pending policy change"),
             Self::Approve { target, plan } => write!(f, "approve plan {plan} for {target}"),
             Self::Reject { target, plan } => write!(f, "reject plan {plan} for {target}"),
         }
@@ -526,13 +529,13 @@ mod tests {
         let epoch = OperatorRequest { epoch: Epoch::new(2), ..stop() };
         type Expected = fn(&OperatorRequestError) -> bool;
         let cases: [(&str, Vec<u8>, Expected); 7] = [
-            ("an owner's", sealed(&stop(), &owner_keys()[..1]), |error| {
+            ("signed by an owner", sealed(&stop(), &owner_keys()[..1]), |error| {
                 matches!(error, OperatorRequestError::Envelope(EnvelopeError::UnknownKey(_)))
             }),
-            ("nobody's", sealed(&stop(), &[]), |error| {
+            ("unsigned", sealed(&stop(), &[]), |error| {
                 matches!(error, OperatorRequestError::Envelope(EnvelopeError::TooFewSignatures { .. }))
             }),
-            ("two operators'", sealed(&stop(), &operator_keys()[..2]), |error| {
+            ("signed by two operators", sealed(&stop(), &operator_keys()[..2]), |error| {
                 *error == OperatorRequestError::Signatures(2)
             }),
             (
@@ -540,10 +543,10 @@ mod tests {
                 seal("application/vnd.quorate.receipt.v1+json", stop().to_bytes(), operator),
                 |error| matches!(error, OperatorRequestError::Envelope(EnvelopeError::WrongType { .. })),
             ),
-            ("another cluster's", sealed(&cluster, operator), |error| {
+            ("wrong cluster", sealed(&cluster, operator), |error| {
                 matches!(error, OperatorRequestError::WrongCluster { .. })
             }),
-            ("another epoch's", sealed(&epoch, operator), |error| {
+            ("wrong epoch", sealed(&epoch, operator), |error| {
                 matches!(error, OperatorRequestError::WrongEpoch { .. })
             }),
             ("another version", sealed(&OperatorRequest { v: 2, ..stop() }, operator), |error| {
@@ -585,7 +588,7 @@ mod tests {
     fn lax_forms_of_what_a_resume_has_seen_are_refused_though_signed() {
         let request = OperatorRequest { request: resume(), ..stop() };
         let body = String::from_utf8(request.to_bytes()).expect("JSON is UTF-8");
-        let start = body.find(r#","seen":"#).expect("it has seen something");
+        let start = body.find(r#","seen":"#).expect("the body has a seen field");
         let (before, seen) = body.split_at(start);
         let mut entries = seen[r#","seen":{"#.len()..].trim_end_matches('}').split(',');
         let [one, other] = [entries.next(), entries.next()].map(|entry| entry.expect("two stops"));

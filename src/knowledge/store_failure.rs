@@ -36,7 +36,8 @@ pub enum StoreTrouble {
 
 impl StoreTrouble {
     /// All variants, in declaration order.
-    pub const ALL: [Self; Self::VARIANTS.len()] = *Self::VARIANTS.first_chunk().expect("as many");
+    pub const ALL: [Self; Self::VARIANTS.len()] =
+        *Self::VARIANTS.first_chunk().expect("the lengths are equal");
 
     /// Returns the name used in JSON and as a metric label.
     #[must_use]

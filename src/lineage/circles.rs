@@ -138,7 +138,7 @@ fn reduce(nodes: &[Node<'_>]) -> BTreeSet<usize> {
 fn witness(asked: &Event, nodes: &[Node<'_>], stuck: &BTreeSet<usize>, first: usize) -> Hazard {
     let name = nodes[first].pool.name.clone();
     let remedy = match nodes[first].sensor {
-        None => format!("give pool {name} a slot more, and make its sensors deferrable or reschedule them"),
+        None => format!("add a slot to pool {name}, and make its sensors deferrable or reschedule them"),
         Some(_) => "fail one of the sensors: they wait for each other".to_owned(),
     };
     let pool = Dataset { namespace: asked.run.namespace.clone(), name };
@@ -161,7 +161,7 @@ fn witness(asked: &Event, nodes: &[Node<'_>], stuck: &BTreeSet<usize>, first: us
             hazard.add(
                 asked.at(),
                 Party { job: claim.job.clone(), run_id: None },
-                format!("finds no slot in pool {name}"),
+                format!("waits for a slot in pool {name}"),
             );
         }
     }
@@ -194,7 +194,7 @@ pub(crate) fn in_hindsight(runs: &Runs, sensors: &[&Run]) -> Vec<Hazard> {
         let sensors: Vec<&Run> = sensors.filter(held_up).take(MAX_SHOWN).collect();
         sensors.first()?;
         let name = task.facts.pool.clone().unwrap_or_else(|| format!("the pool of {}", task.name.job));
-        let remedy = "give the pool a slot more, and make its sensors deferrable or reschedule them";
+        let remedy = "add a slot to the pool, and make its sensors deferrable or reschedule them";
         let pool = Dataset { namespace: namespace.to_owned(), name };
         let mut hazard = Hazard::new(HazardKind::WaitingCircle, Confidence::Observed, pool, remedy);
         for sensor in sensors {
@@ -207,7 +207,7 @@ pub(crate) fn in_hindsight(runs: &Runs, sensors: &[&Run]) -> Vec<Hazard> {
         }
         hazard.add(ready, &task.name, "is ready");
         hazard.add(start, &task.name, "starts");
-        hazard.notes.push("inferred from the times: no event says how full the pool was".to_owned());
+        hazard.notes.push("inferred from timing: no event shows how full the pool was".to_owned());
         Some(hazard)
     };
     runs.sound().filter_map(hazard).collect()

@@ -40,10 +40,10 @@ pub enum BadBody {
     #[error("invalid JSON at line {0}, column {1}")]
     NotJson(usize, usize),
     /// The body is not valid UTF-8.
-    #[error("it is not UTF-8")]
+    #[error("the body is not valid UTF-8")]
     NotText,
     /// The body has too many events, or its decoded events are too large.
-    #[error("it has more than {MAX_EVENTS} events, or 32 MiB of names; split it")]
+    #[error("the body has more than {MAX_EVENTS} events, or 32 MiB of names; split it into smaller requests")]
     TooMany,
 }
 

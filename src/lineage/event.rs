@@ -58,7 +58,7 @@ impl Event {
 /// Returns the size of a value for memory limits. It is the encoded length, which is the same on every
 /// machine.
 pub(crate) fn weight(value: &impl BorshSerialize) -> usize {
-    borsh::object_length(value).expect("what fits into memory has a length")
+    borsh::object_length(value).expect("an in-memory value has an encoded length")
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]

@@ -30,7 +30,7 @@ pub enum Untimely {
     #[error("by this replica's clock the event is {0} s old")]
     Late(u64),
     /// The event is in the future by this number of seconds.
-    #[error("by this replica's clock the event comes from {0} s ahead")]
+    #[error("by this replica's clock the event is {0} s in the future")]
     Future(u64),
 }
 

@@ -269,7 +269,7 @@ fn tell(access: &Access<'_>, hazard: &mut Hazard) {
             Ending::Failed => "fails",
             Ending::Retried => "has reported no end, and its retry starts",
             Ending::Orphaned => "has reported no end, and its workflow ends",
-            Ending::Abandoned => "has reported no end, and a run that it is part of has ended",
+            Ending::Abandoned => "has reported no end, and an enclosing run has ended",
         };
         hazard.add(at, &run.name, format!("{what}{}", version("with", access.written_version)));
     }

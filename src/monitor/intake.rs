@@ -182,7 +182,7 @@ impl Unseen {
 
 /// The error returned when closing a window that is already closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("window {window} is closed already; the oldest open one is {oldest_open}")]
+#[error("window {window} is already closed; the oldest open window is {oldest_open}")]
 pub struct AlreadyClosed {
     /// The window that the caller tried to close.
     pub window: WindowIndex,
@@ -197,7 +197,7 @@ fn off(time: UnixMillis, reason: Reason, now: UnixMillis) -> String {
     if reason == Reason::Late {
         format!("; by this replica's clock it is {} s old", seconds(now.since(time)))
     } else if reason == Reason::Future {
-        format!("; by this replica's clock it comes from {} s ahead", seconds(time.since(now)))
+        format!("; by this replica's clock it is {} s in the future", seconds(time.since(now)))
     } else {
         String::new()
     }

@@ -113,7 +113,7 @@ impl Loss {
     pub const fn advice(self) -> &'static str {
         match self {
             Self::NotListening => "this replica has just started, or was suspended",
-            Self::NoBaseline => "a counter has had only one sample, so its rise is not known yet",
+            Self::NoBaseline => "a counter has only one sample so far, so its increase is not known yet",
             Self::MissingEvents => "lineage events may be missing",
             Self::Late => {
                 "its points arrive after their window has closed; check its clock and its export delay"

@@ -38,13 +38,13 @@ impl fmt::Display for OverQuota {
         let losses = [
             (
                 self.too_many_series,
-                format!("points were of series beyond the {MAX_SERIES_PER_SOURCE} of one source"),
+                format!("points exceeded the limit of {MAX_SERIES_PER_SOURCE} series per source"),
             ),
-            (self.without_room, "points found no room in its share".to_owned()),
-            (self.left_out, "series found no room in the report".to_owned()),
+            (self.without_room, "points exceeded the memory quota".to_owned()),
+            (self.left_out, "series did not fit into the report".to_owned()),
             (
                 self.forgotten,
-                format!("cumulative streams were forgotten, beyond the {MAX_STREAMS} of one source"),
+                format!("cumulative streams were evicted over the limit of {MAX_STREAMS} per source"),
             ),
         ];
         let losses: Vec<_> = losses
@@ -54,7 +54,8 @@ impl fmt::Display for OverQuota {
             .collect();
         write!(
             f,
-            "reached a quota in the last 5 minutes: in one window {}; no policy sees these, so post or select fewer series",
+            "reached a quota in the last 5 minutes: in one window {}; policies cannot read this data, \
+             so send or select fewer series",
             losses.join(", ")
         )
     }

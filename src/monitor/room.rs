@@ -140,7 +140,7 @@ mod tests {
         // All names have the same length, so every series has the same size.
         let kinds = || series("a", 100).chain(series("b", 10)).chain(series("c", 60)).collect();
         let one = borsh::object_length(&series("a", 1).map(|((key, _), summary)| (key, summary)).next())
-            .expect("it can be written")
+            .expect("the series is serializable")
             - 1;
         for room in [Room { series: 70, bytes: usize::MAX }, Room { series: usize::MAX, bytes: 70 * one }] {
             let (summary, left_out) = room.share(kinds(), &BTreeSet::new(), Rules::NEWEST);
@@ -162,7 +162,7 @@ mod tests {
         let (summary, left_out) =
             room.share(invented.chain(series("named", 60)).collect(), &first, Rules::NEWEST);
         assert!(!left_out.contains_key(&source("named")), "{left_out:?}");
-        assert_eq!(summary.series.len(), 100, "the others have the rest");
+        assert_eq!(summary.series.len(), 100, "the other sources fill the remaining capacity");
     }
 
     #[test]

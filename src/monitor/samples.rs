@@ -93,7 +93,7 @@ mod tests {
 
     impl Weigh for u64 {
         fn weight(&self) -> usize {
-            usize::try_from(*self).expect("small numbers of a test")
+            usize::try_from(*self).expect("test values fit in usize")
         }
     }
 

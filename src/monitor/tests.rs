@@ -186,7 +186,7 @@ fn resends_count_once() {
 fn late_and_future_samples_are_refused_and_counted() {
     let mut monitor = Monitor::new(parameters(), STARTED_AT);
     let now = STARTED_AT.plus(Millis::from_secs(11));
-    monitor.close(window(0)).expect("it is open");
+    monitor.close(window(0)).expect("the window is open");
     let table = [(9_999, Some(Reason::Late)), (10_000, None), (31_000, None), (31_001, Some(Reason::Future))];
     for (time_ms, reason) in table {
         let ingested = monitor.ingest(&batch(&[("m", level(time_ms, 1))]), now);
@@ -226,8 +226,8 @@ fn a_summary_is_small_enough_to_be_ordered_whatever_is_in_it() {
         many.push(&series(&name), level(1_000, 1));
     }
     assert_eq!(monitor.ingest(&many, STARTED_AT).accepted, 5_000);
-    let closed = monitor.close(window(0)).expect("it is open");
-    let bytes = borsh::object_length(&closed.summary).expect("it can be written");
+    let closed = monitor.close(window(0)).expect("the window is open");
+    let bytes = borsh::object_length(&closed.summary).expect("the summary is serializable");
     assert!((MAX_REPORT_BODY_BYTES / 10 * 9..MAX_REPORT_BODY_BYTES).contains(&bytes), "{bytes}");
     let counts = monitor.sources().by_source.values().next().expect("one source");
     assert_eq!((closed.left_out, counts.left_out), (5_000 - closed.summary.series.len(), closed.left_out));
@@ -237,15 +237,15 @@ fn a_summary_is_small_enough_to_be_ordered_whatever_is_in_it() {
 fn a_series_without_samples_for_an_hour_makes_room_and_does_not_count_twice() {
     let mut monitor = Monitor::new(parameters(), STARTED_AT);
     monitor.ingest(&batch(&[("m", cumulative(at(1), 1_000, 5))]), STARTED_AT);
-    monitor.close(window(0)).expect("it is open");
+    monitor.close(window(0)).expect("the window is open");
     assert_eq!((monitor.series_count(), monitor.stream_count()), (1, 1));
-    monitor.close(window(361)).expect("it is open");
+    monitor.close(window(361)).expect("the window is open");
     assert_eq!((monitor.series_count(), monitor.stream_count()), (0, 0));
     // The engine was disconnected in the meantime and now resumes.
     for (offset, value, rise) in [(362, 900, None), (363, 903, Some(3))] {
         let sample = cumulative(at(1), offset * 10_000 + 1_000, value);
         monitor.ingest(&batch(&[("m", sample)]), STARTED_AT.plus(WINDOW.times(offset)));
-        let closed = monitor.close(window(offset)).expect("it is open");
+        let closed = monitor.close(window(offset)).expect("the window is open");
         assert_eq!(rise_of(&closed), rise);
     }
 }
@@ -266,7 +266,7 @@ fn streams_of_tasks_that_ended_leave_after_an_hour_though_their_series_goes_on_a
         assert!(streams as u64 <= hour + 1, "{streams} streams in window {offset}");
     }
     let again = ("m", cumulative(at(0), 2 * hour * 10_000 + 1_000, 1));
-    assert_eq!(close(2 * hour, &[again]).0, None, "a stream that was forgotten is not counted from zero");
+    assert_eq!(close(2 * hour, &[again]).0, None, "an evicted stream is not counted from zero");
 }
 
 #[test]
@@ -274,7 +274,7 @@ fn of_two_kinds_under_one_name_one_is_reported_and_one_is_counted_as_left_out() 
     let samples = [("m", cumulative(at(0), 1_000, 3)), ("m", level(2_000, 8))];
     for order in [[0, 1], [1, 0]] {
         let closed = &closed(&order.map(|place: usize| samples[place].clone()), 1)[0];
-        assert_eq!(closed.left_out, 1, "it is counted");
+        assert_eq!(closed.left_out, 1, "the omitted series is counted");
         assert!(matches!(closed.summary.series.get(&series("m")), Some(SeriesSummary::Level { .. })));
     }
 }
@@ -297,19 +297,19 @@ fn a_level_that_ended_has_no_value_and_leaves_its_place_unless_it_comes_back() {
         let samples: Vec<_> = samples.iter().map(|sample| ("m", sample.clone())).collect();
         let ingested = monitor.ingest(&batch(&samples), STARTED_AT);
         assert_eq!((ingested.accepted, ingested.rejected.len()), (samples.len() as u64, 0));
-        let closed = monitor.close(window(0)).expect("it is open");
+        let closed = monitor.close(window(0)).expect("the window is open");
         assert_eq!(closed.summary.series.len(), usize::from(lives), "{samples:?}");
         assert_eq!(monitor.series_count(), usize::from(lives), "{samples:?}");
     }
     // A gauge that resumes in the next window stays in the index.
     let mut monitor = Monitor::new(parameters(), STARTED_AT);
     monitor.ingest(&batch(&[("m", ended(2_000)), ("m", level(12_000, 5))]), STARTED_AT);
-    assert_eq!(monitor.close(window(0)).expect("it is open").summary.series.len(), 0);
-    assert_eq!(monitor.close(window(1)).expect("it is open").summary.series.len(), 1);
+    assert_eq!(monitor.close(window(0)).expect("the window is open").summary.series.len(), 0);
+    assert_eq!(monitor.close(window(1)).expect("the window is open").summary.series.len(), 1);
 }
 
 fn histogram(time_ms: u64, scale: i64, offset: i64, counts: &[u64]) -> Sample {
-    let buckets = Buckets::of_counts(scale, 0, (0, &[]), (offset, counts)).expect("they are buckets");
+    let buckets = Buckets::of_counts(scale, 0, (0, &[]), (offset, counts)).expect("the buckets are valid");
     let amount = amount(counts.iter().sum::<u64>().try_into().expect("a small number"));
     let amount = Amount { buckets: Some(Arc::new(buckets)), ..amount };
     Sample { kind: MetricKind::ExponentialHistogram, ..cumulative(at(0), time_ms, 0) }.with(amount)
@@ -334,7 +334,7 @@ fn a_histogram_that_became_coarser_rises_by_the_values_that_came_and_where_they_
         let Some(SeriesSummary::Distribution { count, buckets, .. }) =
             closed.summary.series.get(&series("m"))
         else {
-            panic!("it is a distribution");
+            panic!("expected a distribution");
         };
         (*count, buckets.quantile(500).map(Quantity::to_f64), buckets.quantile(1_000).map(Quantity::to_f64))
     });
@@ -394,7 +394,7 @@ proptest! {
         out_of_order.extend(again);
         let batches: Vec<_> = out_of_order.chunks(batch_size).map(<[_]>::to_vec).collect();
         let bytes = |closed: &[Closed]| -> Vec<Vec<u8>> {
-            closed.iter().map(|closed| borsh::to_vec(&closed.summary).expect("memory can be written")).collect()
+            closed.iter().map(|closed| borsh::to_vec(&closed.summary).expect("writing to memory does not fail")).collect()
         };
         let (once, twice) = (closed_in_batches(&[in_order], limit), closed_in_batches(&batches, limit));
         prop_assert_eq!(bytes(&once), bytes(&twice));

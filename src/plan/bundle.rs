@@ -42,16 +42,16 @@ pub struct EvidenceBundle {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BundleError {
     /// The input is longer than [`MAX_BUNDLE_BYTES`].
-    #[error("{got} bytes; an evidence bundle has at most {MAX_BUNDLE_BYTES}")]
+    #[error("{got} bytes is too large; an evidence bundle has at most {MAX_BUNDLE_BYTES} bytes")]
     TooLong {
         /// The length of the input in bytes.
         got: usize,
     },
     /// The bytes are not a valid bundle encoding.
-    #[error("not an evidence bundle of this version of quorate: {0}")]
+    #[error("not a valid evidence bundle for this version of quorate: {0}")]
     Malformed(String),
     /// The bundle's genesis is inconsistent, so no plan can have been derived from it.
-    #[error("its genesis is refused: {0}")]
+    #[error("the genesis in the bundle is invalid: {0}")]
     Genesis(#[from] GenesisError),
 }
 
@@ -101,7 +101,7 @@ impl EvidenceBundle {
         let findings = Vec::<Finding>::try_from_reader(&mut reader).map_err(malformed)?;
         if rules != inputs.genesis.rules {
             return Err(BundleError::Malformed(format!(
-                "it is of {rules}, and its genesis of {}",
+                "the bundle uses {rules}, but its genesis uses {}",
                 inputs.genesis.rules
             )));
         }

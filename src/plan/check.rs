@@ -91,103 +91,110 @@ use quorate_types::{Digest, MAX_DOCUMENT_BYTES, Millis, TargetId};
 #[serde(rename_all = "snake_case")]
 pub enum Violation {
     /// I1: the plan's version, cluster, epoch, cycle or time does not match the snapshot.
-    #[error("I1: it belongs to another version, cluster, epoch, cycle or time")]
+    #[error("I1: the plan's version, cluster, epoch, cycle or time does not match the snapshot")]
     Identity,
     /// I2: the target is missing from the genesis or the snapshot.
-    #[error("I2: its target is not known")]
+    #[error("I2: the plan's target is unknown")]
     UnknownTarget,
     /// I3: the plan does not follow the target's newest logged plan.
-    #[error("I3: it does not follow the target's newest plan")]
+    #[error("I3: the plan does not follow the target's newest plan")]
     Order,
     /// I4: the snapshot's window is not confirmed.
     #[error("I4: the window is not confirmed")]
     Unconfirmed,
     /// I5: a state in the plan does not match the target's kind.
-    #[error("I5: a state is not of the target's kind")]
+    #[error("I5: a state in the plan does not match the target's kind")]
     Kind,
     /// I6: the precondition is not the current state, or the plan changes nothing.
-    #[error("I6: the precondition is not the present state, or nothing changes")]
+    #[error("I6: the precondition is not the target's current state, or the plan changes nothing")]
     Precondition,
     /// I7: a state or retry period is outside the target's bounds.
-    #[error("I7: slots or a retry's span are outside the target's bounds")]
+    #[error("I7: the slot count or retry period is outside the target's bounds")]
     Bounds,
     /// I8: the change exceeds the target's maximum step, or the retry overlaps the previous one.
-    #[error("I8: slots change by more than the largest step, or failures are retried twice")]
+    #[error("I8: the change exceeds the target's maximum step, or failures would be retried twice")]
     Step,
     /// I9: the rollback state differs from the precondition.
-    #[error("I9: the rollback is not the precondition")]
+    #[error("I9: the rollback state differs from the precondition")]
     Rollback,
     /// I10: the target is still in cooldown.
     #[error("I10: the target's cooldown has not passed")]
     Cooldown,
     /// I11: the target has reached its hourly plan limit.
-    #[error("I11: the target has had its plans for the hour")]
+    #[error("I11: the target has reached its hourly plan limit")]
     PlansPerHour,
     /// I12: the plan's validity period is invalid.
-    #[error("I12: the time in which it may be applied is not sane")]
+    #[error("I12: the plan must be valid from its issue time and expire within a day")]
     Expiry,
     /// I13: the plan's evaluation time is not after its issue time.
-    #[error("I13: it is judged before it can be applied")]
+    #[error("I13: the plan would be evaluated before it can be applied")]
     Verification,
     /// I14: the plan's limits differ from the target's.
-    #[error("I14: the limits are not the target's")]
+    #[error("I14: the plan's limits differ from the target's")]
     Limits,
     /// I15: the policy is unknown, does not match the plan, or is still in cooldown.
-    #[error("I15: no policy in the genesis may ask for it now")]
+    #[error("I15: the plan's policy is unknown, does not match its target or risk, or is in cooldown")]
     Policy,
     /// I16: the plan exceeds the maximum document size.
-    #[error("I16: it is too large")]
+    #[error("I16: the plan exceeds the maximum document size")]
     Size,
     /// I17: an operator has stopped the target.
     #[error("I17: an operator has stopped the target")]
     Stopped,
     /// I18: the policy or its target is in shadow mode, or the policy lacks an independent witness.
-    #[error("I18: its policy is in shadow, or has no witness of another owner")]
+    #[error("I18: the policy is in shadow mode, or has no witness that reads another owner's sources")]
     Shadow,
     /// I19: the change exceeds the policy's maximum step.
-    #[error("I19: slots change by more than its policy's largest step")]
+    #[error("I19: the change exceeds the policy's maximum step")]
     PolicyStep,
     /// I20: the policy is paused in the direction of the change.
-    #[error("I20: its policy is paused in this direction")]
+    #[error("I20: the policy is paused in the direction of this change")]
     Direction,
     /// I21: the plan is marked as a rollback but is not a valid one.
-    #[error("I21: it says that it takes back, and does not, or may not")]
+    #[error("I21: the plan is marked as a rollback, but does not undo the failed plan or is not allowed to")]
     TakesBack,
     /// I22: the policy keeps failing, has a plan that awaits evaluation, or has reached its hourly plan
     /// limit.
-    #[error("I22: its policy keeps failing, waits to be judged, or has had its plans for the hour")]
+    #[error(
+        "I22: the policy keeps failing, has a plan awaiting evaluation, or has reached its hourly plan \
+         limit"
+    )]
     PolicyBudget,
     /// I23: the change is within the policy's dead band, or exceeds its hourly slot budget.
-    #[error("I23: slots change by less than its policy's dead band, or more than it may move in an hour")]
+    #[error("I23: the change is smaller than the policy's dead band, or exceeds its hourly slot budget")]
     PolicySlots,
     /// I24: the plan reverses direction too soon.
-    #[error("I24: slots turn round sooner than its policy may")]
+    #[error("I24: the plan reverses the direction of an earlier change sooner than the policy allows")]
     Reversal,
     /// I25: too many targets would be changing at once.
     #[error("I25: too many targets would be changing at once")]
     BlastRadius,
     /// I26: the plan is marked as a fallback but is not a valid one.
-    #[error("I26: it says that it falls back, and does not, or did so a short while ago")]
+    #[error(
+        "I26: the plan is marked as a fallback, but does not move towards the fallback state, or the \
+         policy fell back within the last hour"
+    )]
     FallsBack,
     /// I27: the notice is a duplicate, or is for another policy's symptom.
-    #[error("I27: people were told of it, or it is another policy's symptom")]
+    #[error("I27: the symptom was already notified, or belongs to another policy")]
     Notice,
     /// I28: the metrics contradict the target's current state.
-    #[error("I28: the metrics contradict the target's present state")]
+    #[error("I28: the metrics contradict the target's current state")]
     Contradicted,
     /// I29: a witness of the policy has no proven finding in this window.
-    #[error("I29: a witness of its policy has found nothing that is proven")]
+    #[error("I29: one of the policy's witnesses has no proven finding in this window")]
     Witness,
     /// I30: the plan does not meet the approval requirements.
     #[error(
-        "I30: its policy asks for too few approvals, leaves no time for them, or another plan waits for its own"
+        "I30: the policy requires too few approvals, the plan leaves no time for them, or another plan \
+         is awaiting approval or evaluation"
     )]
     Approvals,
     /// I31: no finding justifies the plan.
-    #[error("I31: nothing was found that asks for it")]
+    #[error("I31: no finding justifies the plan")]
     Unfounded,
     /// I32: a manual change, a backoff or a halt blocks the plan.
-    #[error("I32: a manual change, a backoff or a halt holds it back")]
+    #[error("I32: a manual change, a backoff or a halt blocks the plan")]
     Restrained,
 }
 

@@ -214,7 +214,7 @@ fn toward(
     let lowest = amount.saturating_sub(step).max(min);
     let highest = amount.saturating_add(step).min(max);
     let reached = wanted.clamp(i64::from(lowest), i64::from(highest));
-    let to = u32::try_from(reached).expect("a value between two u32 is one");
+    let to = u32::try_from(reached).expect("a value clamped between two u32 values fits in a u32");
     if to == amount {
         return Err(Hold::Noop); // PLAN-6
     }

@@ -331,15 +331,15 @@ impl fmt::Display for Decision {
                 write!(f, "fired: {target} from {from} to {to}{}", note(*limited_by))
             }
             Self::TookBack { target, from, to } => {
-                write!(f, "took back what made things worse: {target} from {from} to {to}")
+                write!(f, "rolled back a plan that made things worse: {target} from {from} to {to}")
             }
             Self::Advised { target, from, to, limited_by, why } => {
                 let why = match why {
                     Shadow::Mode => "",
-                    Shadow::Target => " by the target's `mode`",
-                    Shadow::Unwitnessed => " for lack of a witness of another owner",
+                    Shadow::Target => " (set by the target's `mode`)",
+                    Shadow::Unwitnessed => " (no witness reads another owner's sources)",
                 };
-                write!(f, "advised, in shadow{why}: {target} from {from} to {to}{}", note(*limited_by))
+                write!(f, "advised, in shadow mode{why}: {target} from {from} to {to}{}", note(*limited_by))
             }
         }
     }
@@ -349,8 +349,8 @@ const fn note(limited_by: Option<Limit>) -> &'static str {
     match limited_by {
         None => "",
         Some(Limit::Bounds) => ", limited by the target's bounds",
-        Some(Limit::TargetStep) => ", limited by the target's largest step",
-        Some(Limit::PolicyStep) => ", limited by the policy's largest step",
+        Some(Limit::TargetStep) => ", limited by the target's maximum step",
+        Some(Limit::PolicyStep) => ", limited by the policy's maximum step",
         Some(Limit::SlotsPerHour) => ", limited by the policy's slots per hour",
     }
 }
@@ -360,12 +360,17 @@ impl fmt::Display for Quiet {
         match self {
             Self::NoSymptom => f.write_str("no symptom"),
             Self::NeverSeen => f.write_str("it has not read a value yet"),
-            Self::IntervalNotLearned => f.write_str("its series' interval is not learned yet"),
+            Self::IntervalNotLearned => {
+                f.write_str("the sample interval of its series has not been learned yet")
+            }
             Self::NoValue { part, never_seen: false } => {
-                write!(f, "it cannot be told, because this has no value: {part}")
+                write!(f, "the expression cannot be evaluated, because this part has no value: {part}")
             }
             Self::NoValue { part, never_seen: true } => {
-                write!(f, "it cannot be told, because this has not had a value yet: {part}")
+                write!(
+                    f,
+                    "the expression cannot be evaluated, because this part has not had a value yet: {part}"
+                )
             }
         }
     }
@@ -374,9 +379,9 @@ impl fmt::Display for Quiet {
 impl fmt::Display for Precedence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::TakesBack => "it takes back what made things worse",
-            Self::FailedLess => "fewer plans in a row of it made things worse",
-            Self::StandsFirst => "it comes before this one in the policy file",
+            Self::TakesBack => "it is rolling back a plan that made things worse",
+            Self::FailedLess => "it has fewer consecutive plans that made things worse",
+            Self::StandsFirst => "it is listed earlier in the policy file",
         })
     }
 }
@@ -386,75 +391,107 @@ impl fmt::Display for Hold {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Disputed => f.write_str("the reading is a range, and only part of it shows the symptom"),
-            Self::Unconfirmed => f.write_str("too few reports count"),
-            Self::Withheld => f.write_str("its detector's kind had all its findings of the hour"),
-            Self::Unwitnessed { by } => write!(f, "its witness {by} has found nothing that is proven"),
-            Self::Awaiting { until } => {
-                write!(f, "the target's newest plan waits for operators' approvals until {}", Utc(*until))
+            Self::Unconfirmed => f.write_str("too few replica reports confirm this window"),
+            Self::Withheld => f.write_str("this kind of detector has used up its hourly budget of findings"),
+            Self::Unwitnessed { by } => {
+                write!(f, "its witness policy {by} has no proven finding in this window")
             }
-            Self::UnknownTarget => f.write_str("the genesis has no such target"),
+            Self::Awaiting { until } => {
+                write!(f, "the target's newest plan is waiting for operator approval until {}", Utc(*until))
+            }
+            Self::UnknownTarget => f.write_str("the policy's target is not in the cluster's configuration"),
             Self::TargetTaken { by, wanted, because } => {
-                write!(f, "it wants {wanted}, and policy {by} comes first: {because}")
+                write!(f, "it would set {wanted}, but policy {by} takes precedence: {because}")
             }
             Self::Stopped { by } => write!(f, "the target is stopped by {}", by.join(", ")),
             Self::Contradicted { said, seen, since } => {
-                write!(f, "the target's agent says {said}, and its series say {seen} since {since}")
+                write!(
+                    f,
+                    "the target's agent reports {said}, but its metrics have shown {seen} since {since}"
+                )
             }
-            Self::WrongKind => f.write_str("the action does not fit the target"),
-            Self::OutOfBounds => f.write_str("the target lies outside its bounds"),
+            Self::WrongKind => f.write_str("the action does not apply to this kind of target"),
+            Self::OutOfBounds => f.write_str("the target's current state is outside its configured bounds"),
             Self::UpPaused => f.write_str("the policy may not add slots: `up` is false"),
-            Self::DownPaused => f.write_str("the policy may not take slots away: `down` is false"),
+            Self::DownPaused => f.write_str("the policy may not remove slots: `down` is false"),
             Self::DeadBand { slots } => {
-                write!(f, "the change would be smaller than {slots} slots: `dead_band`")
+                write!(f, "the change would be smaller than the policy's `dead_band` of {slots} slots")
             }
             Self::SlotsPerHour { until: Some(until) } => {
-                write!(f, "the policy's slots per hour in this direction are used up until {}", Utc(*until))
+                write!(
+                    f,
+                    "the policy's hourly slot budget in this direction is used up until {}",
+                    Utc(*until)
+                )
             }
-            Self::SlotsPerHour { until: None } => f.write_str("the policy moves no slots in this direction"),
+            Self::SlotsPerHour { until: None } => {
+                f.write_str("the policy's hourly slot budget in this direction is zero")
+            }
             Self::Reversal { until } => {
-                write!(f, "the target was moved the other way: the policy waits until {}", Utc(*until))
+                write!(
+                    f,
+                    "the target was recently moved in the opposite direction; the policy waits until {}",
+                    Utc(*until)
+                )
             }
             Self::Judging { by } => {
-                write!(f, "the target's last plan is judged with the first window that ends at {by} or later")
+                write!(
+                    f,
+                    "the target's last plan awaits evaluation in the first window that ends at or after \
+                     {by}"
+                )
             }
             Self::FellBack { until } => {
-                write!(f, "the policy is blind, and does not go to its fallback again before {}", Utc(*until))
+                write!(
+                    f,
+                    "the policy has no data, but it fell back recently and will not do so again before {}",
+                    Utc(*until)
+                )
             }
             Self::TooManyChanging { others, most } => {
                 write!(
                     f,
-                    "other targets are changing ({others}), and at most {most} may at once: `changing_at_once`"
+                    "other targets are changing ({others}), and `changing_at_once` allows at most \
+                     {most} at a time"
                 )
             }
             Self::BackedOff { times, until } => {
                 write!(
                     f,
-                    "{times} plans of the policy in a row made it worse: it rests until {}",
+                    "the policy's plans made things worse ({times} in a row); backoff until {}",
                     Utc(*until)
                 )
             }
             Self::KeepsFailing { times } => write!(
                 f,
-                "{times} plans of the policy in a row made it worse: it is not tried again before an operator \
-                 stops and resumes the target"
+                "the policy's plans made things worse ({times} in a row); it is suspended until an \
+                 operator stops and resumes the target"
             ),
             Self::PolicyPlansPerHour { until: Some(until) } => {
-                write!(f, "the policy's plans per hour are used up until {}", Utc(*until))
+                write!(
+                    f,
+                    "the policy has reached its hourly plan limit; the next plan is allowed at {}",
+                    Utc(*until)
+                )
             }
-            Self::PolicyPlansPerHour { until: None } => f.write_str("the policy gets no plans"),
-            Self::PolicyCooldown { until } => write!(f, "the policy rests until {}", Utc(*until)),
-            Self::TargetCooldown { until } => write!(f, "the target rests until {}", Utc(*until)),
+            Self::PolicyPlansPerHour { until: None } => f.write_str("the policy's hourly plan limit is zero"),
+            Self::PolicyCooldown { until } => write!(f, "the policy is in cooldown until {}", Utc(*until)),
+            Self::TargetCooldown { until } => write!(f, "the target is in cooldown until {}", Utc(*until)),
             Self::PlansPerHour { until: Some(until) } => {
-                write!(f, "plans per hour are used up until {}", Utc(*until))
+                write!(
+                    f,
+                    "the target has reached its hourly plan limit; the next plan is allowed at {}",
+                    Utc(*until)
+                )
             }
-            Self::PlansPerHour { until: None } => f.write_str("the target gets no plans"),
-            Self::Noop => f.write_str("the target already is as the policy wants it"),
-            Self::Told => f.write_str("people were told of it"),
+            Self::PlansPerHour { until: None } => f.write_str("the target's hourly plan limit is zero"),
+            Self::Noop => f.write_str("the target is already in the desired state"),
+            Self::Told => f.write_str("a notification for this symptom was already sent"),
             Self::Unrepresentable => f.write_str("a threshold has more digits than a plan can carry"),
             Self::Halted { since, targets } => {
                 write!(
                     f,
-                    "halted since {}, because its plans were judged worse or undone on {}",
+                    "halted since {}, because its plans made things worse or were undone on {}",
                     Utc(*since),
                     some_names(targets)
                 )?;
@@ -464,13 +501,15 @@ impl fmt::Display for Hold {
             }
             Self::Contested { times } => write!(
                 f,
-                "something else has reset the target after {times} plans; it gets no plan until `quorate resume`"
+                "something outside quorate reset the target after {times} plans; it gets no plans \
+                 until you run `quorate resume`"
             ),
             Self::PausedByHand => f.write_str(
-                "the target was paused, but not by a plan, and the policy lacks `undo_manual_pause = true`",
+                "the target was paused outside quorate, and the policy does not set `undo_manual_pause \
+                 = true`",
             ),
             Self::ChangedByHand { until } => {
-                write!(f, "the target was changed by hand; cooldown until {}", Utc(*until))
+                write!(f, "the target was changed manually; cooldown until {}", Utc(*until))
             }
             Self::Unapplied { times, until } => {
                 write!(
@@ -480,7 +519,7 @@ impl fmt::Display for Hold {
                 )
             }
             Self::Answered => {
-                f.write_str("too few of the counted events came after the target's last change")
+                f.write_str("too few of the counted events happened after the target's last change")
             }
             Self::Rejected { violations } => {
                 f.write_str("the checker refused the plan: ")?;

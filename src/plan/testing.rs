@@ -162,7 +162,7 @@ fn search(target: &TargetId, parts: u8) -> Digest {
         drawn.extend_from_slice(plan.as_bytes());
         Digest::of(&drawn).as_bytes()[0] == parts
     };
-    plans.find(draws).expect("every 256th draws it")
+    plans.find(draws).expect("about one digest in 256 matches")
 }
 
 /// Returns a snapshot of a confirmed window in which every target is in its initial state and has no cooldown

@@ -18,7 +18,7 @@ use quorate_types::SourceId;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unwitnessed {
     /// The policy names no witness.
-    #[error("it names no `witness`: another policy that sees a source of another owner")]
+    #[error("it names no `witness`: add another policy that reads a source of a different owner")]
     NoWitness,
     /// A series does not name its source, so it could come from any source.
     #[error("a series of policy {policy} names no `source`")]
@@ -27,7 +27,7 @@ pub enum Unwitnessed {
         policy: String,
     },
     /// A series comes from a source that is not bound to an owner.
-    #[error("source {source_id} of policy {policy} belongs to nobody: bind it with `[[source]]`")]
+    #[error("source {source_id} of policy {policy} has no owner: bind it with `[[source]]`")]
     Unbound {
         /// The policy that reads the source.
         policy: String,
@@ -35,7 +35,7 @@ pub enum Unwitnessed {
         source_id: SourceId,
     },
     /// The policy and its witnesses read sources of the same owner.
-    #[error("it and its witness see sources of one owner, {owner}")]
+    #[error("it and its witness both read sources owned by {owner}")]
     SameOwner {
         /// The owner that they have in common.
         owner: String,

@@ -98,7 +98,7 @@ pub struct Topic {
 
 /// An error in the Kafka client properties.
 #[derive(Debug, thiserror::Error)]
-#[error("the Kafka client's properties: {0}")]
+#[error("invalid Kafka client properties: {0}")]
 pub struct PropertiesError(String);
 
 /// An error that makes the reader restart.
@@ -106,9 +106,9 @@ pub struct PropertiesError(String);
 enum ReadError {
     #[error(transparent)]
     Kafka(#[from] KafkaError),
-    #[error("the topic has other partitions now")]
+    #[error("the topic's partition count has changed")]
     Repartitioned,
-    #[error("the brokers do not send records that they have")]
+    #[error("the read stalled: the brokers have newer records but do not send them")]
     Stalled,
 }
 

@@ -95,7 +95,7 @@ pub(crate) enum KeepError {
     #[error("too much telemetry is waiting already")]
     Overloaded,
     /// The relay is shutting down.
-    #[error("the relay is ending")]
+    #[error("the relay is shutting down")]
     Ended,
 }
 
@@ -309,16 +309,16 @@ impl<D: Disk> Turns<D> {
         let before = self.status.send_replace(self.queue.status());
         match (&before.broken, &self.status.borrow().broken) {
             (None, Some(error)) => tracing::warn!(
-                target: LOG_TARGET, %error, "the queue cannot be written; the door refuses"
+                target: LOG_TARGET, %error, "the queue cannot be written; rejecting new requests"
             ),
-            (Some(_), None) => tracing::info!(target: LOG_TARGET, "the queue is written again"),
+            (Some(_), None) => tracing::info!(target: LOG_TARGET, "the queue is writable again"),
             (None, None) | (Some(_), Some(_)) => {}
         }
         let damage = self.status.borrow().unreadable.clone();
         if let Some(damage) = damage.filter(|damage| before.unreadable.as_ref() != Some(damage)) {
             tracing::warn!(
                 target: LOG_TARGET,
-                %damage, "a part of the queue is given up; what was in it is lost, and counted as damage"
+                %damage, "skipped an unreadable part of the queue; its bodies are lost and counted as damage"
             );
         }
         let durable = self.queue.durable();

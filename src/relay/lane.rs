@@ -397,12 +397,14 @@ impl Lane {
                 self.announced.reach = Reach::Up;
                 return;
             }
-            Reach::Up => tracing::info!(target: LOG_TARGET, replica, address, "the replica answers again"),
+            Reach::Up => {
+                tracing::info!(target: LOG_TARGET, replica, address, "the replica is reachable again")
+            }
             Reach::Away => {
                 let why = view.trouble.unwrap_or_default();
                 tracing::warn!(
                     target: LOG_TARGET,
-                    replica, address, why, "the replica is away; its bodies wait in the queue"
+                    replica, address, why, "the replica is unreachable; its requests stay in the queue"
                 );
             }
         }
@@ -515,7 +517,7 @@ mod tests {
         batch.push(&key, Sample { kind: MetricKind::Gauge, start, time, measure });
         let mut by = Extensions::new();
         by.insert(SpeaksFor(Arc::default()));
-        let (status, _) = SpeaksFor::check(&by, &batch).expect_err("it speaks for nobody");
+        let (status, _) = SpeaksFor::check(&by, &batch).expect_err("the token permits no source");
         assert!(!is_retryable(status), "{status}");
     }
 

@@ -76,7 +76,7 @@ impl Collector for Insight {
 }
 
 fn encode_door(door: &DoorStatus, encoder: &mut DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-    let help = "Requests to the door, by answer";
+    let help = "Requests to the ingest endpoint, by outcome";
     let mut requests = encoder.encode_descriptor("requests", help, None, MetricType::Counter)?;
     let DoorStatus { taken, dropped, refused, overloaded, unwritable } = *door;
     for (answer, count) in [
@@ -94,10 +94,10 @@ fn encode_door(door: &DoorStatus, encoder: &mut DescriptorEncoder<'_>) -> Result
 fn encode_queue(status: &RelayStatus, encoder: &mut DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
     let queue = &status.queue;
     for (name, help, value) in [
-        ("queue_writable", "1 when bodies are taken", u64::from(queue.writable)),
-        ("queue_bytes", "Bytes that the queue's files take", queue.bytes),
-        ("queue_bytes_limit", "Most bytes that the queue's files may take", queue.most_bytes),
-        ("queue_segments", "Files of the queue", queue.segments),
+        ("queue_writable", "1 if the queue accepts writes", u64::from(queue.writable)),
+        ("queue_bytes", "Total size of the queue's files in bytes", queue.bytes),
+        ("queue_bytes_limit", "Maximum total size of the queue's files in bytes", queue.most_bytes),
+        ("queue_segments", "Number of segment files in the queue", queue.segments),
     ] {
         let gauge = ConstGauge::new(value);
         gauge.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
@@ -119,9 +119,9 @@ fn encode_replicas(
     encoder: &mut DescriptorEncoder<'_>,
 ) -> Result<(), std::fmt::Error> {
     let counters: [Figure; 3] = [
-        ("sent", "Bodies that a replica took", |replica| replica.sent),
-        ("bodies_refused", "Bodies that a replica refused for good", |replica| replica.refused),
-        ("retries", "Attempts that had to be repeated", |replica| replica.retries),
+        ("sent", "Request bodies that a replica accepted", |replica| replica.sent),
+        ("bodies_refused", "Request bodies that a replica permanently rejected", |replica| replica.refused),
+        ("retries", "Failed sends that had to be retried", |replica| replica.retries),
     ];
     for (name, help, value) in counters {
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
@@ -130,7 +130,7 @@ fn encode_replicas(
             ConstCounter::new(value(replica)).encode(family.encode_family(&labels)?)?;
         }
     }
-    let help = "Bodies that a replica never got, by reason";
+    let help = "Request bodies dropped before delivery to a replica, by reason";
     let mut family = encoder.encode_descriptor("bodies_dropped", help, None, MetricType::Counter)?;
     for replica in replicas {
         let dropped = &replica.dropped;
@@ -140,9 +140,9 @@ fn encode_replicas(
         }
     }
     let gauges: [Figure; 3] = [
-        ("replica_up", "0 when a replica does not answer", |replica| u64::from(replica.reach != Reach::Away)),
-        ("lag_bodies", "Bodies that wait for a replica", |replica| replica.lag.bodies),
-        ("lag_bytes", "Bytes that wait for a replica", |replica| replica.lag.bytes),
+        ("replica_up", "0 if a replica is unreachable", |replica| u64::from(replica.reach != Reach::Away)),
+        ("lag_bodies", "Request bodies queued for a replica", |replica| replica.lag.bodies),
+        ("lag_bytes", "Bytes queued for a replica", |replica| replica.lag.bytes),
     ];
     for (name, help, value) in gauges {
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
@@ -151,7 +151,7 @@ fn encode_replicas(
             ConstGauge::new(value(replica)).encode(family.encode_family(&labels)?)?;
         }
     }
-    let help = "How long the oldest body that waits for a replica has waited";
+    let help = "Age of the oldest request body queued for a replica";
     let mut family = encoder.encode_descriptor("lag_seconds", help, None, MetricType::Gauge)?;
     for replica in replicas {
         let gauge = Gauge::<f64, std::sync::atomic::AtomicU64>::default();

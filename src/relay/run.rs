@@ -72,13 +72,13 @@ pub struct RelayConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum RelayError {
     /// Another relay is using the queue directory.
-    #[error("{} is the queue of another relay that runs: stop that one, or give this one another folder with --queue", folder.display())]
+    #[error("{} is in use by another running relay: stop that relay, or choose another directory with --queue", folder.display())]
     InUse {
         /// The queue directory.
         folder: PathBuf,
     },
     /// An operation on the queue directory failed.
-    #[error("the queue's folder {} cannot be {action}", folder.display())]
+    #[error("the queue directory {} cannot be {action}", folder.display())]
     Folder {
         /// The queue directory.
         folder: PathBuf,
@@ -98,10 +98,10 @@ pub enum RelayError {
         error: OpenError,
     },
     /// The operating system's random number generator failed.
-    #[error("the system gives no random bytes: {0}")]
+    #[error("cannot get random bytes from the operating system: {0}")]
     Random(getrandom::Error),
     /// A thread could not be spawned.
-    #[error("no thread for the queue")]
+    #[error("cannot start a thread for the relay")]
     Thread(#[source] io::Error),
 }
 

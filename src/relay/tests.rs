@@ -71,9 +71,9 @@ async fn replica_at(listener: TcpListener, answers: &[(StatusCode, &'static str)
     let answers: Answers = Arc::new(Mutex::new(answers.to_vec()));
     let take = async |State((seen, answers)): State<(Seen, Answers)>, headers: HeaderMap, body: Bytes| {
         let encoding = headers.get(header::CONTENT_ENCODING).cloned();
-        seen.lock().expect("nobody panics").push((encoding, body));
+        seen.lock().expect("the lock is not poisoned").push((encoding, body));
         let (status, retry_after) =
-            answers.lock().expect("nobody panics").pop().unwrap_or((StatusCode::OK, "0"));
+            answers.lock().expect("the lock is not poisoned").pop().unwrap_or((StatusCode::OK, "0"));
         (status, [(header::RETRY_AFTER, retry_after)])
     };
     let router = Router::new().route("/v1/metrics", post(take)).with_state((Arc::clone(&seen), answers));
@@ -100,7 +100,7 @@ fn start(config: RelayConfig) -> Result<Relay, RelayError> {
 }
 
 fn folder() -> tempfile::TempDir {
-    tempfile::tempdir().expect("a folder for the test")
+    tempfile::tempdir().expect("a temporary directory")
 }
 
 async fn door(relay: &Relay) -> String {
@@ -157,7 +157,7 @@ async fn every_replica_gets_the_clients_own_bytes_and_a_refusal_is_not_repeated(
     assert_eq!(counts, [(1, 0, 0), (1, 0, 1), (0, 1, 0), (0, 1, 0)]);
     for (seen, times) in [(first_seen, 1), (second_seen, 2), (third_seen, 1), (fourth_seen, 1)] {
         let got = (Some(HeaderValue::from_static("gzip")), body.clone());
-        assert_eq!(*seen.lock().expect("nobody panics"), vec![got; times]);
+        assert_eq!(*seen.lock().expect("the lock is not poisoned"), vec![got; times]);
     }
     assert_eq!(status.replicas[2].trouble.as_deref(), Some("it answered 400 Bad Request"));
 }
@@ -170,7 +170,7 @@ async fn replica_of_all_protocols() -> (String, Posted) {
         let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or("-");
         let came =
             format!("{} {} {}", uri.path(), text(header::CONTENT_TYPE), text(header::CONTENT_ENCODING));
-        seen.lock().expect("nobody panics").push((came, body));
+        seen.lock().expect("the lock is not poisoned").push((came, body));
         StatusCode::NO_CONTENT
     };
     let router = without_heartbeats().fallback(take).with_state(Arc::clone(&seen));
@@ -230,8 +230,8 @@ async fn bodies_of_every_protocol_go_to_their_own_path_also_after_a_restart() {
         replicas: vec![Replica { name: "r0".to_owned(), address: up }],
         ..config(folder.path(), [away])
     });
-    all_settled(&relay.expect("the folder is free again")).await;
-    let mut seen = seen.lock().expect("nobody panics").clone();
+    all_settled(&relay.expect("the directory is free again")).await;
+    let mut seen = seen.lock().expect("the lock is not poisoned").clone();
     seen.sort();
     let expected = [
         ("/api/v1/write application/x-protobuf snappy", written.as_slice()),
@@ -252,8 +252,8 @@ async fn a_replica_that_is_away_costs_the_others_nothing_and_gets_its_bodies_aft
         assert_eq!(post_json(&first_door, "{}").await, StatusCode::OK);
     }
     eventually("sent to the other", || relay.status().replicas[1].sent == 3).await;
-    eventually("known to be away", || relay.status().replicas[0].reach == Reach::Away).await;
-    assert_eq!(seen.lock().expect("nobody panics").len(), 3);
+    eventually("marked as down", || relay.status().replicas[0].reach == Reach::Away).await;
+    assert_eq!(seen.lock().expect("the lock is not poisoned").len(), 3);
     assert_eq!(relay.status().replicas[0].lag.bodies, 3);
     let (code, metrics) = get(&first_door, "/metrics").await;
     assert_eq!(code, StatusCode::OK);
@@ -274,10 +274,13 @@ async fn a_replica_that_is_away_costs_the_others_nothing_and_gets_its_bodies_aft
 
     let port = away.trim_start_matches("http://").trim_end_matches("/v1/metrics");
     let (_, late) = replica_at(TcpListener::bind(port).await.expect("it was free"), &[]).await;
-    let relay = start(config(folder.path(), [away, up])).expect("the folder is free again");
+    let relay = start(config(folder.path(), [away, up])).expect("the directory is free again");
     all_settled(&relay).await;
     assert_eq!(
-        (late.lock().expect("nobody panics").len(), seen.lock().expect("nobody panics").len()),
+        (
+            late.lock().expect("the lock is not poisoned").len(),
+            seen.lock().expect("the lock is not poisoned").len()
+        ),
         (3, 3)
     );
 }
@@ -298,7 +301,7 @@ async fn what_no_replica_would_take_is_refused_at_once() {
     let status = relay.status();
     assert_eq!((status.door.taken, status.door.refused, status.door.dropped), (0, 3, 1));
     assert_eq!(status.replicas[0].lag.bodies, 0);
-    assert!(seen.lock().expect("nobody panics").is_empty());
+    assert!(seen.lock().expect("the lock is not poisoned").is_empty());
 }
 
 #[tokio::test]
@@ -311,7 +314,7 @@ async fn a_replica_that_asks_for_time_is_left_alone_for_it() {
     assert_eq!(post_json(&door, "{}").await, StatusCode::OK);
     all_settled(&relay).await;
     assert!(watch.elapsed() >= Millis::from_secs(1), "it came back after {:?}", watch.elapsed());
-    assert_eq!(seen.lock().expect("nobody panics").len(), 2);
+    assert_eq!(seen.lock().expect("the lock is not poisoned").len(), 2);
 }
 
 /// Starts a mock replica that throttles the source `loud` until `has_room` is set, and records the sources
@@ -324,7 +327,7 @@ async fn replica_without_room(has_room: Arc<AtomicBool>) -> (String, Sources) {
         if source == "loud" && !has_room.load(Relaxed) {
             return (StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, "30")]);
         }
-        taken.lock().expect("nobody panics").push(source);
+        taken.lock().expect("the lock is not poisoned").push(source);
         (StatusCode::OK, [(header::RETRY_AFTER, "0")])
     };
     let router = without_heartbeats().fallback(take).with_state((has_room, Arc::clone(&taken)));
@@ -354,20 +357,20 @@ async fn a_source_for_which_a_replica_has_no_room_holds_up_no_other_and_loses_no
     eventually("postponed", || relay.status().replicas[0].postponed == 1).await;
     for number in 0..20 {
         post_sample(&first_door, "quiet", number).await;
-        eventually("taken", || taken.lock().expect("nobody panics").len() == number + 1).await;
+        eventually("taken", || taken.lock().expect("the lock is not poisoned").len() == number + 1).await;
     }
     eventually("settled", || relay.status().replicas[0].sent == 20).await;
     let status = relay.status().replicas[0].clone();
     assert_eq!((status.reach, status.lag.bodies, status.postponed), (Reach::Up, FLOOD as u64, 1));
-    assert!(taken.lock().expect("nobody panics").iter().all(|source| source == "quiet"));
+    assert!(taken.lock().expect("the lock is not poisoned").iter().all(|source| source == "quiet"));
     relay.stop().await;
 
-    let relay = start(config(folder.path(), [busy])).expect("the folder is free again");
+    let relay = start(config(folder.path(), [busy])).expect("the directory is free again");
     assert_eq!(relay.recovery().waiting, FLOOD as u64, "what the other source sent is settled");
     has_room.store(true, Relaxed);
     all_settled(&relay).await;
     assert_eq!(relay.status().replicas[0].sent, FLOOD as u64);
-    assert_eq!(taken.lock().expect("nobody panics").len(), FLOOD + 20);
+    assert_eq!(taken.lock().expect("the lock is not poisoned").len(), FLOOD + 20);
 }
 
 #[tokio::test]
@@ -375,13 +378,13 @@ async fn a_second_relay_on_one_folder_is_refused() {
     let folder = folder();
     let relay = start(config(folder.path(), [nobody().await])).expect("it starts");
     let refused = start(config(folder.path(), [nobody().await])).map(drop);
-    let refused = refused.expect_err("one is enough");
+    let refused = refused.expect_err("the directory is in use");
     assert!(matches!(refused, RelayError::InUse { .. }));
     let told = refused.to_string();
-    assert!(told.contains("is the queue of another relay that runs"), "{told}");
+    assert!(told.contains("is in use by another running relay"), "{told}");
     assert!(told.contains("--queue"), "{told}");
     relay.stop().await;
-    let relay = start(config(folder.path(), [nobody().await])).expect("the folder is free again");
+    let relay = start(config(folder.path(), [nobody().await])).expect("the directory is free again");
     relay.stop().await;
 }
 
@@ -452,7 +455,7 @@ impl Disk for FatedDisk {
 
 /// Opens a queue for one replica on a disk with injected faults.
 fn fated_queue(folder: &Path, fate: &Fate) -> (Queue<FatedDisk>, Recovery) {
-    let disk = FatedDisk(FileDisk::open(folder).expect("it is ours"), fate.clone());
+    let disk = FatedDisk(FileDisk::open(folder).expect("the directory is not in use"), fate.clone());
     let config = QueueConfig {
         replicas: vec!["r0".to_owned()],
         bytes: 1 << 30,
@@ -521,7 +524,7 @@ async fn a_disk_that_hangs_holds_the_first_client_for_a_while_and_no_other() {
     eventually("writable again", || relay.status().queue.writable).await;
     assert_eq!(post_json(&door, "{ }").await, StatusCode::OK);
     all_settled(&relay).await;
-    assert_eq!(relay.status().replicas[0].sent, 2, "what the disk took in the end is sent as well");
+    assert_eq!(relay.status().replicas[0].sent, 2, "the body whose commit timed out is also sent");
 }
 
 #[tokio::test]
@@ -549,7 +552,7 @@ async fn a_body_that_waits_for_the_disk_keeps_its_room_after_its_client_was_give
     fate.hangs.store(false, Relaxed);
     eventually("durable", || keeper.status().committed == 1).await;
     eventually("answering", || !keeper.is_stalled()).await;
-    assert_eq!(post().await.0, StatusCode::OK, "the room is free again");
+    assert_eq!(post().await.0, StatusCode::OK, "the memory permit is released");
     keeper.end().await;
     thread.ended().await;
 }
@@ -613,7 +616,7 @@ async fn a_replica_takes_no_source_for_silent_whose_relay_is_away() {
             }
         }
     };
-    tokio::time::timeout(Duration::from_secs(90), heard).await.expect("a window is heard");
+    tokio::time::timeout(Duration::from_secs(90), heard).await.expect("delivery is confirmed for a window");
     relay.stop().await;
     assert!(unheard(WindowIndex::containing(wall_clock(), WINDOW).next()).await);
     let told = monitor.counters().sources();
@@ -654,7 +657,7 @@ async fn an_exporter_hears_of_its_quota_from_a_replica_and_through_a_relay() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(90), relayed).await.expect("the relay tells it");
+    tokio::time::timeout(Duration::from_secs(90), relayed).await.expect("the relay forwards the warning");
     assert_eq!(warning(&door, "another").await, None);
 }
 

@@ -205,7 +205,8 @@ impl Board {
             let seen = self.returned.entry(link.peer).or_default();
             if link.returned_processes > *seen {
                 *seen = link.returned_processes;
-                let detail = "two processes connect with its key in turn: one of them is a copy, or the key was stolen";
+                let detail = "two processes connect alternately with this peer's key: one is a duplicate, or the \
+                     key was stolen";
                 let by = link.peer.to_string();
                 self.snapshot.raise(AlarmKind::KeyInUse, &by, detail.to_owned(), now);
             }
@@ -217,27 +218,30 @@ impl Board {
         let mut reason = |reason, detail| reasons.push(NotReady { reason, detail });
         let linked = 1 + self.snapshot.peers.iter().filter(|peer| peer.connected).count();
         if linked < self.snapshot.quorum {
-            let detail = format!("{linked} of at least {} replicas are linked", self.snapshot.quorum);
+            let detail =
+                format!("{linked} of at least {} required replicas are connected", self.snapshot.quorum);
             reason(NotReadyReason::NoQuorum, detail);
         }
         if consensus.forgotten == Some(CLOSED) {
             let detail =
-                "this replica has closed its epoch, which had lost its quorum: it waits for the next root"
+                "this replica has closed its epoch after the quorum was lost, and is waiting for the \
+                 next root"
                     .to_owned();
             reason(NotReadyReason::EpochClosed, detail);
         } else if let Some(view) = consensus.forgotten {
             let detail = format!(
-                "this replica signed in view {view}, which its journal does not hold: the journal was lost or is an \
-                 older copy; nothing is signed until the key is replaced"
+                "this replica signed in view {view}, but its journal has no record of that: the \
+                 journal was lost or is an older copy; nothing is signed until the key is replaced"
             );
             reason(NotReadyReason::JournalRefused, detail);
         }
         if !consensus.key_in_use.is_empty() {
             let tellers: Vec<_> = consensus.key_in_use.iter().map(ToString::to_string).collect();
             let detail = format!(
-                "another process has this replica's key {}: {} were connected to by it after this one; nothing is signed \
-                 until a restart. End the other process, and start this one with the data folder that signed last; if no \
-                 other is yours, the key was stolen and must be replaced",
+                "another process has this replica's key {}: it connected to {} after this process did; \
+                 nothing is signed until a restart. Stop the other process, and start this one with \
+                 the data directory that signed last; if you do not run another process, the key was \
+                 stolen and must be replaced",
                 self.key,
                 tellers.join(", ")
             );
@@ -245,27 +249,29 @@ impl Board {
         }
         if let Some(height) = blockers.diverged {
             let detail = format!(
-                "a quorum certified another state at height {height} than this replica's own; nothing is endorsed until \
-                 the certified state is here"
+                "the state that a quorum certified at height {height} differs from this replica's; \
+                 nothing is endorsed until the certified state is installed"
             );
             reason(NotReadyReason::Diverged, detail);
         }
         if let Some(transfer) = &self.snapshot.transfer {
-            let from = transfer.from.as_deref().unwrap_or("nobody yet");
+            let from = transfer.from.as_deref().unwrap_or("no peer yet");
             let detail = format!(
-                "taking the certified state at height {} from its peers: {} of {} chunks, asked {from}",
+                "downloading the certified state at height {} from peers: {} of {} chunks, requested \
+                 from {from}",
                 transfer.height, transfer.here, transfer.chunks
             );
             reason(NotReadyReason::CatchingUp, detail);
         } else if let Some(target) = consensus.fetching {
-            let detail = format!("fetching up to height {target}, at {}", consensus.height);
+            let detail = format!("fetching blocks up to height {target}, now at {}", consensus.height);
             reason(NotReadyReason::CatchingUp, detail);
         }
         if let Some((kind, detail)) = store_reason(&self.snapshot.store) {
             reason(kind, detail);
         }
         if let Some(off) = blockers.clock_off_ms {
-            let detail = format!("{off} ms from the quorum's median: correct this machine's clock");
+            let detail =
+                format!("the clock is {off} ms from the quorum's median: correct this machine's clock");
             reason(NotReadyReason::ClockOff, detail);
         }
         reasons

@@ -161,7 +161,7 @@ impl Control {
     async fn replay(&mut self, recovered: Remembered) {
         let Remembered { base, seals, blocks, torn, served, reported } = recovered;
         if let Some(torn) = torn {
-            tracing::warn!(target: LOG_TARGET, ?torn, "a torn tail of the journal was cut off");
+            tracing::warn!(target: LOG_TARGET, ?torn, "truncated a partially written record at the end of the journal");
         }
         seals.into_iter().for_each(|seal| self.cycle.restore(seal));
         if base.is_none() && self.cycle.state().committee().origin().is_some() {
@@ -228,7 +228,8 @@ impl Control {
         if !self.gate.may_report() {
             tracing::debug!(
                 target: LOG_TARGET,
-                %window, "not reported: the clock is off, the journal was lost, or the state is still to come"
+                %window, "skipping the window's report: the clock is off, the journal was lost, or the \
+                     certified state has not arrived yet"
             );
             return;
         }
@@ -389,9 +390,11 @@ impl Control {
     fn diverge(&mut self, certified: &StableCheckpoint, own: SnapshotId) {
         let (height, certified) = (certified.height(), certified.checkpoint().state.root());
         let own = own.root();
-        let detail = format!("at height {height} a quorum certified the state {certified}; here it is {own}");
+        let detail = format!(
+            "at height {height} a quorum certified the state {certified}, but this replica's state is {own}"
+        );
         tracing::error!(
-            target: LOG_TARGET, %height, %certified, %own, "this replica's state is not the certified one"
+            target: LOG_TARGET, %height, %certified, %own, "this replica's state differs from the certified state"
         );
         self.gate.diverge(height);
         self.board.diverged(detail.clone(), self.me, clock::wall_clock());
@@ -405,7 +408,7 @@ impl Control {
         if let Err(error) = self.cycle.install(&snapshot.to_bytes()) {
             return Err(Ended::Unreadable(height, error));
         }
-        tracing::info!(target: LOG_TARGET, %height, %state, "going on from a certified state");
+        tracing::info!(target: LOG_TARGET, %height, %state, "installed a certified state");
         self.installed = height;
         self.gate.state_installed();
         self.restored();

@@ -69,14 +69,14 @@ impl LocalDrill {
                 }
                 let is_silent = elapsed > last.plus(window.times(2)).plus(SILENCE_BEYOND_WINDOWS);
                 if is_silent || link.sending_since.is_none() || link.receiving_since.is_none() {
-                    self.report.ended_for = Some(format!("it no longer heard {}", link.peer));
+                    self.report.ended_for = Some(format!("it lost contact with {}", link.peer));
                 }
             }
             if agreed != self.agreed.0 {
                 self.agreed = (agreed, elapsed);
             }
             if elapsed > self.agreed.1.plus(window.times(3)).plus(SILENCE_BEYOND_WINDOWS) {
-                self.report.ended_for.get_or_insert_with(|| "it saw no window close any more".to_owned());
+                self.report.ended_for.get_or_insert_with(|| "windows stopped closing".to_owned());
             }
         }
         let is_ordered = ordered.is_some_and(|ordered| ordered.request == *request);
@@ -181,9 +181,17 @@ mod tests {
     #[test]
     fn trouble_ends_for_good_with_its_time_with_its_order_and_with_a_failure() {
         let well = |second| (true, second);
-        assert_eq!(seconds_of_trouble(0, (u64::MAX, 5), well), 39, "nothing is committed any more");
-        assert_eq!(seconds_of_trouble(0, (u64::MAX, u64::MAX), well), 60, "though the log never ends it");
-        assert_eq!(seconds_of_trouble(1, (u64::MAX, u64::MAX), well), 0, "another replica only measures");
+        assert_eq!(seconds_of_trouble(0, (u64::MAX, 5), well), 39, "commits have stopped");
+        assert_eq!(
+            seconds_of_trouble(0, (u64::MAX, u64::MAX), well),
+            60,
+            "the drill times out even if the log never ends it"
+        );
+        assert_eq!(
+            seconds_of_trouble(1, (u64::MAX, u64::MAX), well),
+            0,
+            "a replica outside the drill only measures"
+        );
         assert_eq!(seconds_of_trouble(0, (20, u64::MAX), well), 20);
         assert_eq!(
             seconds_of_trouble(0, (u64::MAX, u64::MAX), |second| (second != 7, second)),

@@ -197,7 +197,7 @@ impl Epochs {
         if let Err(error) = fs::remove_dir_all(&folder) {
             tracing::warn!(
                 target: LOG_TARGET,
-                %error, folder = %folder.display(), "the journal of an earlier epoch can be removed by hand"
+                %error, folder = %folder.display(), "cannot remove the journal of an earlier epoch; it is safe to remove it by hand"
             );
         }
     }

@@ -67,21 +67,22 @@ pub enum ReplicaError {
     #[error(transparent)]
     Key(#[from] KeyFileError),
     /// The key is not in the root's committee.
-    #[error("{}: this key is not one of the root's replicas", path.display())]
+    #[error("{}: this key does not belong to any replica in the root", path.display())]
     NotAReplica {
         /// The path of the key file.
         path: PathBuf,
     },
     /// The key was in the committee of an earlier epoch, but is not in the current one.
     #[error(
-        "epoch {epoch} has begun without this replica: it has left the cluster, and its key signs nothing any more"
+        "epoch {epoch} has started without this replica: it has left the cluster, and its key is no \
+         longer used for signing"
     )]
     Left {
         /// The epoch that started without this replica.
         epoch: Epoch,
     },
     /// The root that adds this replica has not taken effect yet.
-    #[error("the epoch that this replica takes part in has not begun")]
+    #[error("this replica's first epoch has not started yet")]
     NotYet,
     /// The replica cannot sign a closing statement for the epoch.
     #[error("this replica cannot close epoch {epoch}: {why}")]
@@ -100,7 +101,7 @@ pub enum ReplicaError {
         error: EndingError,
     },
     /// The operating system could not provide random bytes for the journal.
-    #[error("the system gives no random numbers: {0}")]
+    #[error("cannot get random numbers from the operating system: {0}")]
     Random(String),
     /// The journal cannot be opened.
     #[error(transparent)]
@@ -145,6 +146,6 @@ pub enum ReplicaError {
         error: RestoreError,
     },
     /// A task exited unexpectedly.
-    #[error("the {0} task ended; see the log")]
+    #[error("the {0} task exited unexpectedly; see the log")]
     TaskEnded(&'static str),
 }

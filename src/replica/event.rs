@@ -265,7 +265,8 @@ pub(crate) fn describe(alarm: &Alarm) -> String {
             format!("{by} endorses {theirs} as {}; this replica derived nothing", name(subject))
         }
         Alarm::OwnContradiction { subject, endorsed, derived } => format!(
-            "{} was endorsed as {endorsed} before and is {derived} now: it is not signed again",
+            "{} was previously endorsed as {endorsed} but is now derived as {derived}; refusing to \
+             sign it again",
             name(subject)
         ),
     }
@@ -325,7 +326,7 @@ impl fmt::Display for ReplicaEvent {
                 write!(f, "{replica} operator {operator}: {request}")
             }
             Self::OperatorRequestRefused { replica, operator, why, .. } => {
-                write!(f, "{replica} refused a request of operator {operator}: {why}")
+                write!(f, "{replica} refused a request from operator {operator}: {why}")
             }
             Self::PoliciesChanged { replica, count, policies, signed_by, targets } => {
                 let signers = signed_by.join(", ");
@@ -338,7 +339,7 @@ impl fmt::Display for ReplicaEvent {
                 write!(f, ", signed by {signers}")
             }
             Self::EpochEnded { replica, next, replicas } => {
-                write!(f, "{replica} goes on to epoch {next}, with {replicas} replicas")
+                write!(f, "{replica} moves to epoch {next}, with {replicas} replicas")
             }
             Self::Checkpoint { replica, height, state } => {
                 write!(f, "{replica} checkpoint at height {height}, state {state:?}")

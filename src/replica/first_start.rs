@@ -68,7 +68,7 @@ fn started(data_dir: &Path, key: PublicKey) -> Result<Epoch, ReplicaError> {
         {
             Some((epoch, id)) if id == key.id().to_string() => Ok(Epoch::new(epoch)),
             Some(_) => Ok(Epoch::ZERO),
-            None => Err(io::Error::other("it does not hold an epoch and a key")),
+            None => Err(io::Error::other("the file does not contain an epoch and a key ID")),
         },
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Epoch::ZERO),
         Err(error) => Err(error),

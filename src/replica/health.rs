@@ -22,13 +22,13 @@ pub fn router(status: watch::Receiver<StatusSnapshot>) -> Router {
 #[cfg(test)]
 pub(crate) fn describe(document: &mut crate::api::Description) {
     document
-        .get("/livez", "Does the replica's core run?")
-        .json::<Live>(200, "It does")
-        .json::<Live>(503, "It does not: restart the process");
+        .get("/livez", "Check whether the replica's core is running")
+        .json::<Live>(200, "The replica is live")
+        .json::<Live>(503, "The replica's core has stopped; restart the process");
     document
-        .get("/readyz", "Does the replica take part fully?")
-        .json::<Ready>(200, "It does")
-        .json::<Ready>(503, "It does not: the reasons say why");
+        .get("/readyz", "Check whether the replica is participating fully")
+        .json::<Ready>(200, "The replica is ready")
+        .json::<Ready>(503, "The replica is not ready; `reasons` lists the causes");
 }
 
 #[derive(Serialize)]

@@ -44,7 +44,7 @@ pub async fn hand_over(config: &ReplicaConfig) -> Result<(), ReplicaError> {
             }
             // The replacement replica may already be using the address.
             Err(error) => {
-                tracing::warn!(target: LOG_TARGET, %error, "the end of the epoch cannot be served at this address");
+                tracing::warn!(target: LOG_TARGET, %error, "cannot listen on this address to serve the epoch's final certificate");
                 pending().await
             }
         }

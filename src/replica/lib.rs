@@ -121,7 +121,7 @@ impl Replica {
                     }
                     Err(error @ ReplicaError::Ending { .. }) => {
                         tracing::warn!(
-                            target: LOG_TARGET, %error, "a peer of a later epoch does not prove it"
+                            target: LOG_TARGET, %error, "a peer claims a later epoch, but its proof is invalid"
                         );
                         Ok(())
                     }

@@ -38,7 +38,7 @@ impl LineageFile {
             if error.kind() != io::ErrorKind::NotFound {
                 tracing::warn!(
                     target: LOG_TARGET,
-                    path = %path.display(), %error, "saved lineage cannot be read; runs that are open now go unseen"
+                    path = %path.display(), %error, "cannot read the saved lineage; runs that are currently open will not be tracked"
                 );
             }
             Lineage::default()
@@ -82,7 +82,7 @@ async fn save(lineage: &Lineage, path: &Path, saved: Saved, worked_before: bool)
         if let (Err(error), true) = (&written, worked_before) {
             tracing::warn!(
                 target: LOG_TARGET,
-                path = %path.display(), %error, "lineage cannot be saved; a restart would forget open runs"
+                path = %path.display(), %error, "cannot save the lineage; open runs would be lost on restart"
             );
         }
         written.is_ok()

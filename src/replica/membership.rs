@@ -127,21 +127,21 @@ impl Membership {
     /// of what this replica signed in it is lost.
     pub fn close(&mut self, epoch: Epoch) -> Result<Closing, ReplicaError> {
         let cannot = |why| ReplicaError::NotClosed { epoch, why };
-        let entered = self.open(None)?.ok_or_else(|| cannot("it has no journal of its newest epoch"))?;
+        let entered = self.open(None)?.ok_or_else(|| cannot("it has no journal for its newest epoch"))?;
         let Entered { seat, opened, remembered } = entered;
         if seat.committee.epoch() != epoch {
-            return Err(cannot("it takes part in another one"));
+            return Err(cannot("it is in a different epoch"));
         }
         if seat.committee.origin().is_some() && remembered.base.is_none() {
-            return Err(cannot("it has not got the state that the epoch began with"));
+            return Err(cannot("it does not have the epoch's initial state"));
         }
         if opened.committed_height() == Height::ZERO {
-            return Err(cannot("nothing was decided in it; found the cluster anew"));
+            return Err(cannot("no block was committed in this epoch; create the cluster again"));
         }
         let state = state_at(opened.committed_height(), seat, &remembered)?.snapshot_in_chunks();
-        let state = state.map_err(|_| cannot("its state is larger than any that others could take"))?;
+        let state = state.map_err(|_| cannot("its state is too large to transfer to other replicas"))?;
         let closing = opened.close(state.id())?;
-        closing.ok_or_else(|| cannot("its journal was lost, so it does not know what it has signed"))
+        closing.ok_or_else(|| cannot("its journal was lost, so it has no record of what it signed"))
     }
 
     /// Enters the newest epoch recorded in this replica's journals. Creates the epoch's journal if this is
@@ -191,7 +191,7 @@ impl Appointment {
                             told = Some(error.to_string());
                             tracing::info!(
                                 target: LOG_TARGET,
-                                %error, "waiting for the epoch that this replica takes part in"
+                                %error, "waiting for this replica's first epoch to start"
                             );
                         }
                         continue;
@@ -201,7 +201,7 @@ impl Appointment {
                     Some(Ok(())) => is_news = true,
                     // This peer is faulty. Another peer will return the valid ending.
                     Some(Err(error @ ReplicaError::Ending { .. })) => {
-                        tracing::warn!(target: LOG_TARGET, %error, peer = address, "refused");
+                        tracing::warn!(target: LOG_TARGET, %error, peer = address, "refused an invalid epoch ending from a peer");
                     }
                     Some(Err(error)) => return Err(error),
                     None => {}

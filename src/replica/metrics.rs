@@ -202,18 +202,18 @@ impl Metrics {
                 &self.target_facts,
             ),
             ("findings", "Findings, by symptom", &self.findings),
-            ("plans_refused", "Certified plans that took no effect, by reason", &self.plans_refused),
+            ("plans_refused", "Certified plans that were refused, by reason", &self.plans_refused),
             ("receipts_logged", "Agents' receipts, by outcome", &self.receipts_logged),
-            ("plan_effects", "Judged plans, by effect", &self.plan_effects),
+            ("plan_effects", "Evaluated plans, by effect", &self.plan_effects),
             (
                 "advice_scored",
-                "Scored advice of policies in shadow, by whether inaction was regretted",
+                "Scored advice from policies in shadow mode, by whether inaction was regretted",
                 &self.advice_scored,
             ),
-            ("receipts_refused", "Receipts that took no effect, by reason", &self.receipts_refused),
+            ("receipts_refused", "Receipts that were refused, by reason", &self.receipts_refused),
             (
                 "reports_refused",
-                "Reports, ticks and statements of conduct that took no effect, by reason",
+                "Reports, ticks and conduct statements that were refused, by reason",
                 &self.reports_refused,
             ),
             (
@@ -223,17 +223,25 @@ impl Metrics {
             ),
             (
                 "operator_requests_refused",
-                "Operators' ordered requests that took no effect, by reason",
+                "Operator requests that were committed but refused, by reason",
                 &self.operator_requests_refused,
             ),
             ("evidence", "Proven offences of replicas, by kind", &self.evidence),
-            ("evidence_refused", "Evidence that proved nothing new, by reason", &self.evidence_refused),
+            (
+                "evidence_refused",
+                "Evidence that was refused as invalid or redundant, by reason",
+                &self.evidence_refused,
+            ),
             (
                 "conduct_facts",
                 "Changes of patterns, standing, responses, threat level and drills, by kind",
                 &self.conduct_facts,
             ),
-            ("roots_refused", "Roots that began no epoch, by reason", &self.roots_refused),
+            (
+                "roots_refused",
+                "Roots that were refused and did not start an epoch, by reason",
+                &self.roots_refused,
+            ),
         ]
     }
 
@@ -242,11 +250,15 @@ impl Metrics {
             registry.register(name, help, family.clone());
         }
         let mut counter = |name, help, counter: &Counter| registry.register(name, help, counter.clone());
-        counter("window_gaps", "Ranges of windows that nobody reported", &self.window_gaps);
+        counter("window_gaps", "Ranges of windows that no replica reported", &self.window_gaps);
         counter("plans_logged", "Plans that took effect", &self.plans_logged);
         counter("heads_derived", "Heads derived", &self.heads_derived);
-        counter("malformed_commands", "Committed bytes that are not a command", &self.malformed_commands);
-        let help = "Receipts that a target's agent could not deliver, by its newest receipt";
+        counter(
+            "malformed_commands",
+            "Committed commands that could not be decoded",
+            &self.malformed_commands,
+        );
+        let help = "Receipts that a target's agent could not deliver, according to its newest receipt";
         registry.register("receipts_lost", help, self.receipts_lost.clone());
         let help = "Seconds from a window's end until its plan is logged";
         registry.register("plan_seconds", help, self.plan_seconds.clone());
@@ -299,7 +311,7 @@ impl Sources {
         };
         counter("journal_syncs", "Syncs of the journal", consensus.syncs)?;
         let took = ConstCounter::new(consensus.sync_time.as_secs_f64());
-        let help = "Seconds that these syncs took together";
+        let help = "Total seconds spent syncing the journal";
         took.encode(encoder.encode_descriptor("journal_sync_seconds", help, None, MetricType::Counter)?)?;
         let mut counter = |name: &str, help: &str, value: u64| {
             let counter = ConstCounter::new(value);
@@ -313,20 +325,24 @@ impl Sources {
         )?;
         counter(
             "commands_without_room",
-            "Submitted commands for which there was no room",
+            "Submitted commands that were rejected because the queue was full",
             consensus.without_room,
         )?;
-        counter("points_accepted", "Data points that count", self.monitor.accepted_points())?;
+        counter("points_accepted", "Accepted data points", self.monitor.accepted_points())?;
         counter(
             "monitor_overloads",
-            "Batches that found the monitor's queue full",
+            "Batches that arrived while the monitor's queue was full",
             self.monitor.overloads(),
         )?;
         let store = self.status.borrow().store.clone();
-        counter("store_retries", "Times that storing was tried again", store.retries)?;
-        counter("store_tables_dropped", "Tables of old days that were dropped", store.tables_dropped)?;
-        counter("store_sweeps_failed", "Times that old days could not be dropped", store.sweeps_failed)?;
-        counter("otlp_requests_taken", "Telemetry requests that were taken", self.door.taken())?;
+        counter("store_retries", "Retries of database writes", store.retries)?;
+        counter(
+            "store_tables_dropped",
+            "Daily tables dropped after the retention period",
+            store.tables_dropped,
+        )?;
+        counter("store_sweeps_failed", "Failed attempts to drop expired daily tables", store.sweeps_failed)?;
+        counter("otlp_requests_taken", "Accepted telemetry requests", self.door.taken())?;
         counter(
             "otlp_requests_dropped",
             "Requests with traces or logs, which are dropped",
@@ -334,12 +350,12 @@ impl Sources {
         )?;
         counter(
             "otlp_requests_refused",
-            "Telemetry requests that were refused: malformed, too large or of another's source",
+            "Telemetry requests that were refused: malformed, too large or for another client's source",
             self.door.refused(),
         )?;
         counter(
             "otlp_requests_turned_away",
-            "Telemetry requests for which there was no room",
+            "Telemetry requests that were rejected because of overload",
             self.door.overloaded(),
         )?;
         let help = "Refused receipts and operators' requests, by stage and reason";
@@ -355,7 +371,7 @@ impl Sources {
             let labels = [("replica", peer.to_string()), ("kind", (*kind).to_owned())];
             ConstCounter::new(*messages).encode(rejected.encode_family(&labels)?)?;
         }
-        let help = "Data points that do not count, by reason";
+        let help = "Rejected data points, by reason";
         let mut rejected = encoder.encode_descriptor("points_rejected", help, None, MetricType::Counter)?;
         for (reason, points) in self.monitor.rejected_points() {
             let labels = [("reason", reason.as_str())];
@@ -370,14 +386,14 @@ impl Sources {
         let tally = self.monitor.sources();
         let named = tally.by_source.iter().map(|(source, counts)| (source.as_str(), counts));
         let all = || named.clone().chain([("", &tally.others)]);
-        let help = "Data points that count, by source";
+        let help = "Accepted data points, by source";
         let mut accepted =
             encoder.encode_descriptor("source_points_accepted", help, None, MetricType::Counter)?;
         for (source, counts) in all() {
             let labels = [("source", source)];
             ConstCounter::new(counts.accepted).encode(accepted.encode_family(&labels)?)?;
         }
-        let help = "Data points that do not count, by source and reason";
+        let help = "Rejected data points, by source and reason";
         let mut rejected =
             encoder.encode_descriptor("source_points_rejected", help, None, MetricType::Counter)?;
         for (source, counts) in all() {
@@ -392,7 +408,7 @@ impl Sources {
             let labels = [("source", source)];
             ConstGauge::new(counts.series as u64).encode(series.encode_family(&labels)?)?;
         }
-        let help = "Cumulative streams that were forgotten because their source has more than its share";
+        let help = "Cumulative streams that were evicted because their source exceeded its quota";
         let mut forgotten =
             encoder.encode_descriptor("source_streams_forgotten", help, None, MetricType::Counter)?;
         for (source, counts) in all() {
@@ -406,14 +422,15 @@ impl Sources {
             let labels = [("source", source)];
             ConstGauge::new(counts.left_out as u64).encode(left_out.encode_family(&labels)?)?;
         }
-        let help =
-            "1 while a relay that carries the source is away or behind, so that its silence does not count";
+        let help = "1 while a relay for the source is down or lagging, so missing data is not treated as \
+             silence";
         let mut unheard = encoder.encode_descriptor("source_unheard", help, None, MetricType::Gauge)?;
         for (source, counts) in all() {
             let labels = [("source", source)];
             ConstGauge::new(u64::from(counts.unheard)).encode(unheard.encode_family(&labels)?)?;
         }
-        let help = "1 while samples of the source may be missing, so that its silence is unknown, by cause";
+        let help = "1 while samples from the source may have been lost, so its silence cannot be determined, by \
+             cause";
         let mut unknown = encoder.encode_descriptor("source_unknown", help, None, MetricType::Gauge)?;
         for (source, incomplete) in
             all().filter_map(|(source, counts)| Some((source, counts.incomplete.as_ref()?)))
@@ -430,36 +447,56 @@ impl Sources {
             let gauge = ConstGauge::new(value);
             gauge.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)
         };
-        gauge("ready", "1 when the replica takes part fully", u64::from(status.is_ready()))?;
-        gauge("pending_commands", "Commands that wait for their commit", pending as u64)?;
+        gauge("ready", "1 when the replica is participating fully", u64::from(status.is_ready()))?;
+        gauge("pending_commands", "Commands waiting to be committed", pending as u64)?;
         gauge("series", "Series in the monitor", self.monitor.series())?;
-        gauge("epoch", "The epoch", status.epoch.number())?;
+        gauge("epoch", "The current epoch", status.epoch.number())?;
         gauge("view", "The consensus view", status.view.number())?;
         gauge("height", "The newest committed height", status.height.number())?;
         let checkpoint = status.checkpoint.map_or(0, |checkpoint| checkpoint.height.number());
-        gauge("checkpoint_height", "The newest checkpoint that this replica shares", checkpoint)?;
+        gauge(
+            "checkpoint_height",
+            "Height of the newest certified checkpoint that matches this replica's state",
+            checkpoint,
+        )?;
         let (here, chunks) =
             status.transfer.as_ref().map_or((0, 0), |transfer| (transfer.here, transfer.chunks));
-        gauge("transfer_chunks", "Chunks of the state that peers give to this replica", u64::from(chunks))?;
-        gauge("transfer_chunks_here", "Chunks of that state that have arrived", u64::from(here))?;
+        gauge(
+            "transfer_chunks",
+            "Total chunks in the state transfer from peers to this replica",
+            u64::from(chunks),
+        )?;
+        gauge(
+            "transfer_chunks_here",
+            "Chunks received so far in the current state transfer",
+            u64::from(here),
+        )?;
         let missing = status.store.gap.map_or(0, |gap| gap.last.number());
-        gauge("store_gap_height", "The newest height that Postgres lacks for good", missing)?;
+        gauge("store_gap_height", "The newest height that is permanently missing from Postgres", missing)?;
         gauge("cycle", "The newest control cycle", status.cycle.number())?;
-        gauge("agreed_time_milliseconds", "Agreed time since 1970", status.agreed_time_ms.as_millis())?;
+        gauge(
+            "agreed_time_milliseconds",
+            "Agreed time as a Unix timestamp",
+            status.agreed_time_ms.as_millis(),
+        )?;
         let lag = status.windows.lag_ms.as_millis();
         gauge("window_lag_milliseconds", "Age of the newest closed window", lag)?;
-        gauge("store_lag_heights", "Committed heights that Postgres lacks", status.store.lag_heights)?;
+        gauge("store_lag_heights", "Committed blocks not yet stored in Postgres", status.store.lag_heights)?;
         let lag = status.store.lag_ms.as_millis();
         let help = "Agreed time from the newest stored to the newest committed block";
         gauge("store_lag_milliseconds", help, lag)?;
-        gauge("store_up", "1 when Postgres stores", u64::from(status.store.state == StoreState::Storing))?;
-        let help = "1 when no plans are signed, because Postgres lacks too much";
+        gauge(
+            "store_up",
+            "1 when writes to Postgres are succeeding",
+            u64::from(status.store.state == StoreState::Storing),
+        )?;
+        let help = "1 when plan signing is paused because Postgres lags too far behind";
         gauge("store_holds_plans", help, u64::from(status.store.holds_plans))?;
         if let Some(head) = status.head {
             gauge("head_number", "The newest certified head", head.number.number())?;
             gauge(
                 "head_time_milliseconds",
-                "Agreed time of the newest certified head since 1970",
+                "Agreed time of the newest certified head, as a Unix timestamp",
                 head.time_ms.as_millis(),
             )?;
         }
@@ -490,7 +527,7 @@ fn encode_peers(encoder: &mut DescriptorEncoder<'_>, status: &StatusSnapshot) ->
         let labels = [("replica", peer.replica.as_str())];
         ConstGauge::new(u64::from(peer.connected)).encode(links.encode_family(&labels)?)?;
     }
-    let help = "1 when a replica's votes have been missing here for five seconds";
+    let help = "1 when this replica has received no votes from a peer for five seconds";
     let mut not_voting = encoder.encode_descriptor("peer_not_voting", help, None, MetricType::Gauge)?;
     for peer in &status.peers {
         let labels = [("replica", peer.replica.as_str())];
@@ -514,7 +551,7 @@ fn encode_disk(encoder: &mut DescriptorEncoder<'_>, folder: &Path) -> Result<(),
     let Ok(disk) = rustix::fs::statvfs(folder) else { return Ok(()) };
     let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
     for (name, help, value) in [
-        ("disk_available_bytes", "Room on the journal's disk", bytes(disk.f_bavail)),
+        ("disk_available_bytes", "Free space on the journal's disk", bytes(disk.f_bavail)),
         ("disk_size_bytes", "Size of the journal's disk", bytes(disk.f_blocks)),
     ] {
         ConstGauge::new(value).encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
@@ -525,7 +562,7 @@ fn encode_disk(encoder: &mut DescriptorEncoder<'_>, folder: &Path) -> Result<(),
 /// Encodes the overall service level, the not-ready reasons and the state of the replica's external
 /// dependencies.
 fn encode_works(encoder: &mut DescriptorEncoder<'_>, status: &StatusSnapshot) -> Result<(), std::fmt::Error> {
-    let help = "1 for the word that says how much works";
+    let help = "1 for the replica's current service level";
     let mut works = encoder.encode_descriptor("works", help, None, MetricType::Gauge)?;
     for word in Working::ALL {
         let labels = [("word", word.as_str())];
@@ -562,10 +599,10 @@ fn encode_targets(
     }
     type Flag = fn(&TargetStatus) -> bool;
     let flags: [(&str, &str, Flag); 2] = [
-        ("agent_silent", "1 while no live agent serves the target and can read it", |target| {
+        ("agent_silent", "1 while the target has no live agent that can read it", |target| {
             target.agent_silent_since_ms.or(target.unreadable_since_ms).is_some()
         }),
-        ("plan_unapplied", "1 while no agent tells what became of the newest plan", |target| {
+        ("plan_unapplied", "1 while no agent has reported the outcome of the newest plan", |target| {
             target.unapplied_since_ms.is_some()
         }),
     ];
@@ -591,13 +628,13 @@ fn encode_policies(
         let labels = [("policy", policy), ("symptom", finding.symptom.as_str())];
         ConstGauge::new(1_u64).encode(symptoms.encode_family(&labels)?)?;
     }
-    let help = "1 for each policy that cannot act until someone intervenes, and why";
+    let help = "1 for each policy that is blocked until an operator intervenes, by cause";
     let mut hindered = encoder.encode_descriptor("policy_hindered", help, None, MetricType::Gauge)?;
     for policy in &status.hindered {
         let labels = [("policy", policy.policy.as_str()), ("by", policy.by.as_str())];
         ConstGauge::new(1_u64).encode(hindered.encode_family(&labels)?)?;
     }
-    let help = "Judged plans in a policy's track record, by their effect on its symptom";
+    let help = "Evaluated plans in a policy's track record, by their effect on its symptom";
     let mut judged = encoder.encode_descriptor("policy_plans_judged", help, None, MetricType::Gauge)?;
     for target in &status.targets {
         for RecordStatus { policy, better, worse, inconclusive } in &target.records {
@@ -622,7 +659,11 @@ pub fn router(metrics: &Metrics, sources: Sources) -> Router {
 #[cfg(test)]
 pub(crate) fn describe(document: &mut crate::api::Description) {
     let text = serde_json::json!({"application/openmetrics-text": {"schema": {"type": "string"}}});
-    document.get("/metrics", "Metrics for Prometheus").answers(200, "docs/metrics.md lists them", text);
+    document.get("/metrics", "Metrics for Prometheus").answers(
+        200,
+        "The metrics listed in docs/metrics.md",
+        text,
+    );
 }
 
 async fn answer(State(registry): State<Arc<Registry>>) -> Response {

@@ -294,7 +294,8 @@ impl Running {
         self.links.shutdown().await;
         if tokio::time::timeout(std::time::Duration::from_secs(5), end(self.store)).await.is_err() {
             tracing::warn!(
-                target: LOG_TARGET, "the store was not finished in time; the rest follows at the next start"
+                target: LOG_TARGET, "the store task did not finish in time; the remaining blocks will be stored after the \
+                     next start"
             );
         }
     }
@@ -416,7 +417,7 @@ async fn recall(writer: &mut Writer, roots: &Roots) -> Recalled {
         Err(error) => {
             tracing::warn!(
                 target: LOG_TARGET,
-                error = %with_causes(&error), "older plans are served by the database alone"
+                error = %with_causes(&error), "cannot load older plans into memory; they will be served only from the database"
             );
             Recalled::default()
         }

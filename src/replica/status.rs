@@ -30,7 +30,9 @@ pub fn router(status: watch::Receiver<StatusSnapshot>) -> Router {
 
 #[cfg(test)]
 pub(crate) fn describe(document: &mut crate::api::Description) {
-    document.get("/v1/status", "The replica's state").json::<StatusSnapshot>(200, "What it says of itself");
+    document
+        .get("/v1/status", "The replica's state")
+        .json::<StatusSnapshot>(200, "The status as reported by this replica");
     document
         .get("/v1/status/summary", "The replica's state without the lists that grow with the fleet")
         .json::<StatusSnapshot>(200, "`targets`, `findings` and `hindered` are empty");
@@ -109,7 +111,7 @@ mod tests {
         let request = Request::get("/v1/status").body(Body::empty()).expect("a valid request");
         let response = app.oneshot(request).await.expect("a router does not fail");
         let body = response.into_body().collect().await.expect("the body is in memory").to_bytes();
-        let status: StatusSnapshot = serde_json::from_slice(&body).expect("it reads its own form");
+        let status: StatusSnapshot = serde_json::from_slice(&body).expect("the response is a valid status");
         assert_eq!(status, StatusSnapshot { height: Height::new(8), ..snapshot() });
     }
 

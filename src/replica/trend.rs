@@ -110,7 +110,7 @@ mod tests {
         assert_eq!(
             hour_of(trend(72, |step| 100 * HOUR - step)),
             Some(100),
-            "after the oldest samples have gone"
+            "after the oldest samples have expired"
         );
         assert_eq!(hour_of(trend(6, |step| 100 * HOUR + step)), None);
         assert_eq!(hour_of(trend(6, |step| if step < 3 * HOUR { 90_000 } else { 10_000 })), None);

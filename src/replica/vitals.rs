@@ -106,10 +106,10 @@ fn warning(
     };
     let peer = peer.map(|peer| peer.to_string()).unwrap_or_default();
     match kind {
-        VitalKind::CommitTime => slower("consensus slows down: a commit takes".to_owned()),
-        VitalKind::RoundTrip => slower(format!("the link to {peer} slows down: a round trip takes")),
-        VitalKind::VoteDelay => slower(format!("{peer} slows down: its votes are behind by")),
-        VitalKind::FlushTime => slower("the journal's disk slows down: a flush takes".to_owned()),
+        VitalKind::CommitTime => slower("consensus has slowed down: a commit takes".to_owned()),
+        VitalKind::RoundTrip => slower(format!("the link to {peer} has slowed down: a round trip takes")),
+        VitalKind::VoteDelay => slower(format!("{peer} has slowed down: its votes are behind by")),
+        VitalKind::FlushTime => slower("the journal's disk has slowed down: a flush takes".to_owned()),
         VitalKind::ClockOffset => {
             let limit = i64::try_from(tolerance.times(1_000).as_millis()).ok()? * trend.now()?.signum();
             let at = trend.reaches(limit, DRIFTS_BY_US).filter(|_| limit != 0)?;
@@ -185,8 +185,8 @@ mod tests {
     fn what_slows_down_drifts_or_fills_is_told_before_it_fails() {
         assert_eq!(warnings(false), [""; 0]);
         let expected = [
-            "r2 slows down: its votes are behind by 120 ms, usually 3 ms",
-            "the journal's disk slows down: a flush takes 90 ms, usually 2 ms",
+            "r2 has slowed down: its votes are behind by 120 ms, usually 3 ms",
+            "the journal's disk has slowed down: a flush takes 90 ms, usually 2 ms",
             "the clock drifts: it is 539 ms off, and reports will stop on Sunday, 2027-01-03",
             "the journal's disk will be full on Tuesday, 2027-01-05",
         ];

@@ -90,41 +90,41 @@ mod tests {
 
     #[test]
     fn a_file_is_made_replaced_and_leaves_nothing_beside_it() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let path = folder.path().join("state");
         for bytes in [b"first".as_slice(), b"second, longer", b""] {
-            replace_file(&path, bytes).expect("the folder is writable");
+            replace_file(&path, bytes).expect("the directory is writable");
             assert_eq!(std::fs::read(&path).expect("it was written"), bytes);
         }
-        assert_eq!(std::fs::read_dir(folder.path()).expect("it is a folder").count(), 1);
+        assert_eq!(std::fs::read_dir(folder.path()).expect("it is a directory").count(), 1);
     }
 
     #[test]
     fn the_old_content_stays_when_the_new_cannot_be_written() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let path = folder.path().join("state");
-        replace_file(&path, b"old").expect("the folder is writable");
-        std::fs::create_dir(folder.path().join("state.new")).expect("the folder is writable");
+        replace_file(&path, b"old").expect("the directory is writable");
+        std::fs::create_dir(folder.path().join("state.new")).expect("the directory is writable");
         assert!(replace_file(&path, b"new").is_err());
         assert_eq!(std::fs::read(&path).expect("it was written"), b"old");
     }
 
     #[test]
     fn a_private_file_is_its_owners_alone_and_is_never_made_twice() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let path = folder.path().join("secret");
         let mode = || path.metadata().expect("it is there").permissions().mode() & 0o777;
-        std::fs::write(folder.path().join("secret.new"), "cut off").expect("the folder is writable");
-        create_file(&path, b"first", Readers::Owner).expect("there is none");
+        std::fs::write(folder.path().join("secret.new"), "cut off").expect("the directory is writable");
+        create_file(&path, b"first", Readers::Owner).expect("the file does not exist yet");
         assert_eq!(mode(), 0o600);
-        let again = create_file(&path, b"second", Readers::Owner).expect_err("there is one");
+        let again = create_file(&path, b"second", Readers::Owner).expect_err("the file already exists");
         assert_eq!(again.kind(), std::io::ErrorKind::AlreadyExists);
         assert_eq!(std::fs::read(&path).expect("it was written"), b"first");
-        replace_private_file(&path, b"third").expect("the folder is writable");
+        replace_private_file(&path, b"third").expect("the directory is writable");
         assert_eq!(
             (std::fs::read(&path).expect("it was written").as_slice(), mode()),
             (&b"third"[..], 0o600)
         );
-        assert_eq!(std::fs::read_dir(folder.path()).expect("it is a folder").count(), 1);
+        assert_eq!(std::fs::read_dir(folder.path()).expect("it is a directory").count(), 1);
     }
 }

@@ -238,25 +238,25 @@ mod tests {
             edge.failed(attempt, at(20), None, 0);
         }
         assert_eq!((edge.state(), edge.since(), edge.counts()), (EdgeState::Away, Some(at(20)), (3, 2)));
-        assert_eq!(edge.pause_left(at(20)), at(80), "two that failed together are one failure");
+        assert_eq!(edge.pause_left(at(20)), at(80), "two concurrent failures count as one");
     }
 
     #[test]
     fn one_attempt_finds_out_and_the_others_wait_for_its_end() {
         let mut edge = Edge::new(LIMITS);
-        let first = edge.begin(|| at(0)).expect("nothing is known yet");
+        let first = edge.begin(|| at(0)).expect("the first attempt is allowed");
         edge.failed(first, at(0), None, 0);
         assert!(edge.begin(|| at(79)).is_none());
-        let probe = edge.begin(|| at(80)).expect("the pause is over");
+        let probe = edge.begin(|| at(80)).expect("the backoff has expired");
         assert_eq!(edge.state(), EdgeState::Probing);
         assert!(edge.begin(|| at(9_000)).is_none());
         edge.cancelled(&probe);
-        let probe = edge.begin(|| at(9_000)).expect("the other one was given up");
+        let probe = edge.begin(|| at(9_000)).expect("the previous probe was cancelled");
         edge.failed(probe, at(9_000), None, 0);
         assert_eq!((edge.pause_left(at(9_000)), edge.since()), (at(160), Some(at(0))));
         edge.wake(at(9_001));
-        let probe = edge.begin(|| at(9_001)).expect("it was woken");
-        assert!(edge.answered(probe, || at(9_002)), "it was away");
+        let probe = edge.begin(|| at(9_001)).expect("the backoff was ended early");
+        assert!(edge.answered(probe, || at(9_002)), "the dependency was down");
         assert_eq!((edge.state(), edge.since()), (EdgeState::Up, Some(at(9_002))));
         assert!(edge.begin(|| at(9_002)).is_some() && edge.begin(|| at(9_002)).is_some());
     }

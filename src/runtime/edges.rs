@@ -139,7 +139,7 @@ pub fn encode_edges(
     encoder: &mut DescriptorEncoder<'_>,
     edges: &[EdgeStatus],
 ) -> Result<(), std::fmt::Error> {
-    let help = "1 while what the process depends on answers, by edge";
+    let help = "1 while the dependency is up, otherwise 0";
     let mut up = encoder.encode_descriptor("edge_up", help, None, MetricType::Gauge)?;
     for edge in edges {
         let labels = [("edge", edge.name.as_str())];
@@ -147,8 +147,8 @@ pub fn encode_edges(
     }
     type Count = fn(&EdgeStatus) -> u64;
     let counts: [(&str, &str, Count); 2] = [
-        ("edge_attempts", "Attempts that have ended, by edge", |edge| edge.attempts),
-        ("edge_failures", "Attempts that have failed, by edge", |edge| edge.failures),
+        ("edge_attempts", "Completed attempts to reach the dependency", |edge| edge.attempts),
+        ("edge_failures", "Failed attempts to reach the dependency", |edge| edge.failures),
     ];
     for (name, help, count) in counts {
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
@@ -220,13 +220,13 @@ mod tests {
             longest_asked: Millis::ZERO,
         };
         let edge = SharedEdge::new("database", limits);
-        drop(edge.begin().expect("nothing is under way"));
+        drop(edge.begin().expect("no attempt is in flight"));
         edge.begin().expect("the other one was dropped").failed("it is away", None);
         let status = edge.status();
         assert_eq!((status.name.as_str(), status.state), ("database", EdgeState::Away));
         assert_eq!((status.trouble.as_deref(), status.attempts, status.failures), (Some("it is away"), 1, 1));
         assert!(status.since_ms.is_some() && status.next_try_ms.is_some() && edge.is_away());
-        assert!(edge.ready().await.answered(), "it was away");
+        assert!(edge.ready().await.answered(), "the dependency was down");
         let status = edge.status();
         assert_eq!((status.state, status.next_try_ms, status.failures), (EdgeState::Up, None, 1));
     }

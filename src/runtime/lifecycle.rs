@@ -55,7 +55,8 @@ pub fn end_requests() -> watch::Receiver<Asked> {
             asked_to_reload(&mut hangups).await;
             tracing::info!(
                 target: LOG_TARGET,
-                "a new certificate and new tokens are in use within a second of their change; everything else needs a restart"
+                "received SIGHUP: certificates and tokens are reloaded automatically within a second \
+                 of a change; all other settings need a restart"
             );
         }
     });
@@ -91,7 +92,7 @@ pub fn tell_ready() {
 fn tell_supervisor(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
         tracing::warn!(
-            target: LOG_TARGET, %error, "cannot tell the supervisor how this process is; check NOTIFY_SOCKET"
+            target: LOG_TARGET, %error, "cannot send this process's state to the supervisor; check NOTIFY_SOCKET"
         );
     }
 }

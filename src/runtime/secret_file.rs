@@ -115,11 +115,11 @@ mod tests {
 
     #[test]
     fn everybody_may_read_a_secret_only_where_nobody_else_gets_to_it() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let path = folder.path().join("key");
-        fs::write(&path, "secret").expect("the folder is ours");
+        fs::write(&path, "secret").expect("the directory is writable");
         let mode = |path: &Path, mode| {
-            fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("it is ours");
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("the test owns the file");
         };
         let rows = [
             (0o755, 0o600, true),
@@ -140,7 +140,7 @@ mod tests {
             assert_eq!(opened.is_ok(), is_kept, "{of_folder:o} {of_file:o}: {opened:?}");
         }
         mode(folder.path(), 0o755);
-        let refused = open_secret(&path).expect_err("everybody can read it").to_string();
+        let refused = open_secret(&path).expect_err("the file is world-readable").to_string();
         assert!(refused.contains("chmod 600") && refused.contains("`defaultMode`"), "{refused}");
         let missing = open_secret(&folder.path().join("none"));
         assert!(matches!(missing, Err(SecretFileError::Unreadable { .. })), "{missing:?}");

@@ -20,7 +20,10 @@ pub fn read_from(mut reader: impl io::Read) -> io::Result<String> {
     let mut bytes = Vec::new();
     reader.read_to_end(&mut bytes)?;
     let not_text = |_| {
-        io::Error::new(io::ErrorKind::InvalidData, "it is neither UTF-8 nor UTF-16 with a byte-order mark")
+        io::Error::new(
+            io::ErrorKind::InvalidData,
+            "the text is neither UTF-8 nor UTF-16 with a byte-order mark",
+        )
     };
     String::from_utf8(to_utf8(bytes)).map_err(not_text)
 }

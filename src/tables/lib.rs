@@ -176,14 +176,14 @@ impl<'t> Table<'t> {
         self.records().map(|text::Record { line, cells, is_open }| {
             let row = Row { table: self, line, cells };
             if is_open {
-                return Err(row.refuse(None, "a cell begins with a quote here, and no quote ends it"));
+                return Err(row.refuse(None, "a quoted cell starts here but has no closing quote"));
             }
             let most = self.header.names.len();
             if row.cells.iter().skip(most).any(|cell| !cell.is_empty()) {
                 // TABLE-R1
                 let why = format!(
-                    "{} cells, and the header has {most}: {}; write a number without commas between its digits, and text that \
-                     has commas in quotes",
+                    "{} cells, but the header has {most}: {}; write numbers without commas between \
+                     their digits, and quote text that contains commas",
                     row.cells.len(),
                     self.header.names.join(", ")
                 );
@@ -295,8 +295,8 @@ fn first_row(text: &str, separator: Option<u8>, unnamed: &[&str]) -> Result<(u8,
     if unnamed.is_empty() {
         let found: String = first_line.chars().take(40).collect();
         let why = format!(
-            "no row names the columns: write `timestamp,value` above the first sample, or call the columns so; this line \
-             is {found:?}"
+            "no header row found: add `timestamp,value` above the first sample, or rename the columns \
+             to match; this line is {found:?}"
         );
         return Err(error(first.line, why));
     }
@@ -341,8 +341,10 @@ impl Row<'_> {
     /// Returns [`TableError`] if the cell is missing, is not a number, or is ambiguous.
     pub fn number(&self, column: usize) -> Result<Option<String>, TableError> {
         let Some(text) = self.cell(column) else {
-            let why =
-                format!("the row ends before it, after {} cell(s); is a comma missing?", self.cells.len());
+            let why = format!(
+                "the row has only {} cell(s), so this column is missing; is a comma missing?",
+                self.cells.len()
+            );
             return Err(self.refuse(Some(column), why));
         };
         if number::is_missing(text) {
@@ -350,7 +352,7 @@ impl Row<'_> {
         }
         let number = number::read(text).ok_or_else(|| {
             let why = format!(
-                "{:?} is not a number, such as 12.5 or -3e-4; leave it empty where there is none",
+                "{:?} is not a number, such as 12.5 or -3e-4; leave the cell empty if there is no value",
                 shown(text)
             );
             self.refuse(Some(column), why)
@@ -368,7 +370,10 @@ impl Row<'_> {
                 // Suggest four digits after the mark, which can only be read as a fraction.
                 None => Err(self.refuse(
                     Some(column),
-                    format!("{text:?} may be {whole} or {fraction}; write {whole}, or {fraction}0 with four digits"),
+                    format!(
+                        "{text:?} may be {whole} or {fraction}; write {whole}, or {fraction}0 with four \
+                         decimal places"
+                    ),
                 )),
             },
         }
@@ -386,7 +391,8 @@ impl Row<'_> {
             let digits = self.settle(header.time, &written, number)?;
             if time::is_day_number(&digits) && self.table.has_day_numbers() {
                 return Err(refuse(format!(
-                    "{written:?} may be a spreadsheet's number of a day, or seconds; write dates, such as 2026-12-01 14:30:00"
+                    "{written:?} may be a spreadsheet's serial date or a number of seconds; write \
+                     dates, such as 2026-12-01 14:30:00"
                 )));
             }
             time::since_1970(&digits)
@@ -399,7 +405,7 @@ impl Row<'_> {
                     None => {
                         let (one, other) = (day_first.date, month_first.date);
                         return Err(refuse(format!(
-                            "{written:?} may be {one} or {other}; write the year first, as here"
+                            "{written:?} may be {one} or {other}; write the year first (YYYY-MM-DD)"
                         )));
                     }
                 },
@@ -408,8 +414,8 @@ impl Row<'_> {
         };
         let at = at.ok_or_else(|| {
             refuse(format!(
-                "{:?} is not a time; write a date, such as 2026-12-01 14:30:00, with an offset from UTC if you like, or the \
-                 seconds or milliseconds since 1970",
+                "{:?} is not a time; write a date such as 2026-12-01 14:30:00, optionally with a UTC \
+                 offset, or the seconds or milliseconds since 1970",
                 shown(&written)
             ))
         })?;

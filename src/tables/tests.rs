@@ -8,10 +8,10 @@ type Samples = Vec<(u64, Option<f64>)>;
 
 fn samples(bytes: &[u8]) -> Result<Samples, TableError> {
     let table = Table::parse(bytes, &["value"], &[])?;
-    let column = table.column("value").expect("it was wanted");
+    let column = table.column("value").expect("the header has the wanted column");
     let sample = |row: Result<super::Row<'_>, TableError>| {
         let row = row?;
-        let value = row.number(column)?.map(|number| number.parse().expect("it is a number"));
+        let value = row.number(column)?.map(|number| number.parse().expect("the normalized number parses"));
         Ok((row.time()?.1.as_millis(), value))
     };
     table.rows().map(sample).collect()
@@ -72,8 +72,8 @@ impl Sample {
             ("Britain", format!("{day:02}/04/2024 {hour:02}:{minute:02}")),
             ("America", format!("4/{day}/2024 {twelve}:{minute:02} {half}")),
             ("JavaScript", format!("4/{day}/2024, {twelve}:{minute:02}:00\u{202f}{half}")),
-            ("a name", format!("{day} Apr 2024 {hour:02}:{minute:02}:00")),
-            ("a name first", format!("April {day}, 2024 {hour:02}:{minute:02}")),
+            ("month name", format!("{day} Apr 2024 {hour:02}:{minute:02}:00")),
+            ("month name first", format!("April {day}, 2024 {hour:02}:{minute:02}")),
             ("seconds", seconds.to_string()),
             ("seconds with a fraction", format!("{seconds}.000")),
             ("milliseconds", format!("{seconds}000")),
@@ -131,11 +131,11 @@ fn stored(text: &str) -> Vec<(&'static str, Vec<u8>)> {
         ("UTF-8", text.as_bytes().to_vec()),
         ("a byte-order mark", format!("\u{feff}{text}").into_bytes()),
         ("UTF-16", utf16(u16::to_le_bytes)),
-        ("UTF-16, big end first", utf16(u16::to_be_bytes)),
-        ("UTF-16 without a mark", utf16(u16::to_le_bytes)[2..].to_vec()),
-        ("line ends of Windows", text.replace('\n', "\r\n").into_bytes()),
-        ("old line ends", text.replace('\n', "\r").into_bytes()),
-        ("no last line end", text.trim_end().as_bytes().to_vec()),
+        ("UTF-16, big-endian", utf16(u16::to_be_bytes)),
+        ("UTF-16 without a byte-order mark", utf16(u16::to_le_bytes)[2..].to_vec()),
+        ("CRLF line endings", text.replace('\n', "\r\n").into_bytes()),
+        ("CR line endings", text.replace('\n', "\r").into_bytes()),
+        ("no final newline", text.trim_end().as_bytes().to_vec()),
     ];
     if !text.contains('\u{202f}') {
         all.push(("a code page", code_page.into_owned()));
@@ -283,11 +283,11 @@ fn a_column_shows_what_its_cells_mean() {
 fn what_has_two_meanings_or_none_is_refused_with_its_line_and_what_to_write() {
     let rows: [(&[u8], &str, &str); 18] = [
         (b"", "line 1: there are no rows", ""),
-        (b"\n\ntime,load\nx,1", "line 3: no row names the columns", "`timestamp,value`"),
-        (b"PK\x03\x04rest", "line 1: it is a workbook", "save the sheet as CSV"),
-        (b"time,value\n1,1\n2,1,990", "line 3: 3 cells, and the header has 2", "without commas"),
-        (b"time,value,\n1,1,\n2,1,990", "line 3: 3 cells, and the header has 2", "without commas"),
-        (b"time,value\n\n1", "line 3, column value: the row ends before it", "comma"),
+        (b"\n\ntime,load\nx,1", "line 3: no header row found", "`timestamp,value`"),
+        (b"PK\x03\x04rest", "line 1: the file is a workbook", "save the sheet as CSV"),
+        (b"time,value\n1,1\n2,1,990", "line 3: 3 cells, but the header has 2", "without commas"),
+        (b"time,value,\n1,1,\n2,1,990", "line 3: 3 cells, but the header has 2", "without commas"),
+        (b"time,value\n\n1", "line 3, column value: the row has only 1 cell(s)", "comma"),
         (b"time,value\n1,\"1,990\"", "line 2, column value: \"1,990\" may be 1990 or 1.990", "1.9900"),
         (b"time;value\r\n1;1.990", "line 2, column value: \"1.990\" may be 1990 or 1.990", "1.9900"),
         (b"time;value\n1;1,5\n2;1.5\n3;1.990", "line 4, column value: \"1.990\" may be", "write 1990"),
@@ -310,7 +310,7 @@ fn what_has_two_meanings_or_none_is_refused_with_its_line_and_what_to_write() {
         (b"time,value\r1,1\r\ryesterday,1", "line 4, column time: \"yesterday\" is not a time", "1970"),
         (b"time,value\n1,2\n,3", "line 3, column time: \"\" is not a time", "2026-12-01 14:30:00"),
         (b"time,value\n1,\xff", "line 2, column value: \"\u{ff}\" is not a number", "12.5"),
-        (b"time,value,note\n1,2,\"open\n2,3,\n", "line 2: a cell begins with a quote", "no quote ends it"),
+        (b"time,value,note\n1,2,\"open\n2,3,\n", "line 2: a quoted cell starts here", "no closing quote"),
         (b"sep=|\ntime|value\n1|x", "line 3, column value: \"x\" is not a number", "empty"),
     ];
     for (bytes, expected, advice) in rows {

@@ -16,7 +16,7 @@ const ARCHIVE: &[u8] = b"PK\x03\x04";
 /// Decodes the bytes. Returns the text, and the separator if the first line is a `sep=` line.
 pub(crate) fn decode(bytes: &[u8]) -> Result<(Cow<'_, str>, Option<u8>), TableError> {
     if bytes.starts_with(ARCHIVE) {
-        let why = "it is a workbook or an archive; save the sheet as CSV".to_owned();
+        let why = "the file is a workbook or a zip archive; save the sheet as CSV".to_owned();
         return Err(TableError { line: 1, column: None, why });
     }
     // A byte-order mark overrides this choice.
@@ -79,7 +79,7 @@ impl Iterator for Records<'_> {
             let position = self.reader.position().clone();
             let mut cells = StringRecord::new();
             let is_read = self.reader.read_record(&mut cells);
-            if !is_read.expect("text in memory is read, whatever its rows are like") {
+            if !is_read.expect("reading from memory cannot fail, and rows of any length are accepted") {
                 return None;
             }
             // TABLE-R1

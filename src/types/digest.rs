@@ -81,7 +81,7 @@ impl fmt::Debug for Digest {
 
 /// An error from parsing a digest that is not 64 lower-case hexadecimal characters.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a digest is 64 lower-case hexadecimal characters")]
+#[error("a digest must be 64 lower-case hexadecimal characters")]
 pub struct ParseDigestError;
 
 impl FromStr for Digest {

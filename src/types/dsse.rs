@@ -218,7 +218,7 @@ impl WireEnvelope {
         limit(body.len(), most_bytes).map_err(|error| WireError(error.to_string()))?;
         let signatures: Vec<_> = self.signatures.iter().map(decode_signature).collect::<Result<_, _>>()?;
         if !signatures.is_sorted_by(|(earlier, _), (later, _)| earlier < later) {
-            return Err(WireError("signatures are not in the order of distinct key identifiers".to_owned()));
+            return Err(WireError("the signatures must be sorted by key ID, without duplicates".to_owned()));
         }
         Ok(Envelope { document_type: self.payload_type, body, signatures })
     }
@@ -253,7 +253,7 @@ fn decode_signature(wire: &WireSignature) -> Result<(KeyId, Signature), WireErro
     let key = wire.keyid.parse().map_err(|error| WireError(format!("keyid: {error}")))?;
     let bytes: [u8; 64] = decode_base64("sig", &wire.sig)?
         .try_into()
-        .map_err(|_| WireError("sig: a signature has 64 bytes".to_owned()))?;
+        .map_err(|_| WireError("sig: a signature must be 64 bytes long".to_owned()))?;
     Ok((key, Signature::from_bytes(bytes)))
 }
 

@@ -104,7 +104,7 @@ pub struct ReplicaIndex(u16);
 
 /// An error from parsing a replica name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a replica's name, such as r2")]
+#[error("{0:?} is not a valid replica name; expected a name such as r2")]
 pub struct InvalidReplicaName(String);
 
 impl ReplicaIndex {

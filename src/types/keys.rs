@@ -30,7 +30,7 @@ pub enum KeyError {
     #[error("the public key has a small order")]
     Weak,
     /// The key is not 32 bytes long.
-    #[error("a key has 32 bytes")]
+    #[error("a key must be 32 bytes long")]
     WrongLength,
 }
 

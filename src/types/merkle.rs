@@ -156,7 +156,7 @@ impl BorshDeserialize for InclusionProof {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
         let claimed = u32::deserialize_reader(reader)?;
         if claimed > MAX_PATH {
-            let error = format!("a path of {claimed} hashes, where {MAX_PATH} are the most");
+            let error = format!("the proof path has {claimed} hashes; at most {MAX_PATH} are allowed");
             return Err(io::Error::new(io::ErrorKind::InvalidData, error));
         }
         (0..claimed).map(|_| Digest::deserialize_reader(reader)).collect::<io::Result<_>>().map(Self)
@@ -225,7 +225,7 @@ mod tests {
             let leaves: Vec<Digest> = items[..size].iter().map(|item| leaf_hash(item)).collect();
             let root = merkle_tree_hash(&items[..size]);
             for place in 0..size {
-                let proof = InclusionProof::of(&leaves, place).expect("inside");
+                let proof = InclusionProof::of(&leaves, place).expect("the index is in range");
                 for claimed in 0..=size {
                     let proven = proof.proves(leaves[place], claimed as u64, size as u64, root);
                     assert_eq!(proven, claimed == place, "item {place} of {size}, claimed at {claimed}");
@@ -240,7 +240,7 @@ mod tests {
         let items = items();
         let leaves: Vec<Digest> = items[..7].iter().map(|item| leaf_hash(item)).collect();
         let root = merkle_tree_hash(&items[..7]);
-        let proof = InclusionProof::of(&leaves, 2).expect("inside");
+        let proof = InclusionProof::of(&leaves, 2).expect("the index is in range");
         assert!(proof.proves(leaves[2], 2, 7, root));
         assert!(!proof.proves(leaf_hash(b"other"), 2, 7, root));
         assert!(!proof.proves(leaves[2], 2, 7, Digest::ZERO));

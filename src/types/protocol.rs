@@ -38,7 +38,8 @@ pub enum Protocol {
 
 impl Protocol {
     /// All consensus protocols.
-    pub const ALL: [Self; Self::VARIANTS.len()] = *Self::VARIANTS.first_chunk().expect("as many");
+    pub const ALL: [Self; Self::VARIANTS.len()] =
+        *Self::VARIANTS.first_chunk().expect("the length is the number of variants");
 
     /// Returns the protocol's number in the signing domain. 0 is reserved for statements that belong to no
     /// protocol.

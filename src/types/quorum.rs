@@ -22,7 +22,7 @@ impl BorshDeserialize for CommitteeSize {
 
 /// An error for a committee size that is out of range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a committee has 1 to {max} replicas, not {got}", max = CommitteeSize::MAX)]
+#[error("a committee must have 1 to {max} replicas, not {got}", max = CommitteeSize::MAX)]
 pub struct CommitteeSizeError {
     got: usize,
 }
@@ -72,7 +72,7 @@ impl CommitteeSize {
     #[must_use]
     pub fn leader(self, view: View) -> ReplicaIndex {
         let place = view.number() % u64::from(self.0);
-        ReplicaIndex::new(u16::try_from(place).expect("a committee has at most a hundred places"))
+        ReplicaIndex::new(u16::try_from(place).expect("a committee has at most 100 replicas"))
     }
 
     /// Returns f + 1, the smallest number of replicas that must include an honest one.
@@ -101,7 +101,7 @@ mod tests {
             assert!(3 * f < n, "n={n}");
             assert!(2 * q - n > f, "two quorums of {q} in {n} share more than {f}");
             assert!(q <= n - f, "the honest replicas of {n} are a quorum");
-            assert_eq!(size.one_honest(), f + 1, "one more than may lie, of {n}");
+            assert_eq!(size.one_honest(), f + 1, "one_honest must be f + 1 for n={n}");
         }
     }
 

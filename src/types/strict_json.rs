@@ -31,7 +31,7 @@ pub fn from_strict_json<T: DeserializeOwned + Serialize>(bytes: &[u8]) -> Result
     if understood == read {
         Ok(value)
     } else {
-        Err(StrictJsonError("it has fields or forms that the format does not know".to_owned()))
+        Err(StrictJsonError("the JSON has unknown fields or a non-canonical structure".to_owned()))
     }
 }
 
@@ -78,7 +78,7 @@ impl<'de> de::Visitor<'de> for PlainVisitor {
         let mut object = Map::new();
         while let Some((name, Plain(value))) = fields.next_entry::<String, Plain>()? {
             if object.contains_key(&name) {
-                return Err(de::Error::custom(format_args!("field {name:?} stands twice")));
+                return Err(de::Error::custom(format_args!("duplicate field {name:?}")));
             }
             object.insert(name, value);
         }
@@ -132,8 +132,8 @@ mod tests {
             ("an array for an enum", r#"{"number":1,"state":["level",3]}"#),
             ("a missing field", r#"{"number":1}"#),
             ("a second value", r#"{"number":1,"state":{"kind":"off"}} 1"#),
-            ("nothing", ""),
-            ("half", r#"{"number":1,"#),
+            ("empty input", ""),
+            ("truncated input", r#"{"number":1,"#),
             ("bytes that are not UTF-8", "{\"number\":1,\"state\":{\"kind\":\"\u{0}\"}}"),
         ];
         for (what, text) in cases {

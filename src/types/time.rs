@@ -89,7 +89,7 @@ impl fmt::Display for UnixMillis {
 #[cfg_attr(
     feature = "schema",
     derive(schemars::JsonSchema),
-    schemars(description = "A span of time in milliseconds")
+    schemars(description = "A duration in milliseconds")
 )]
 #[serde(transparent)]
 pub struct Millis(u64);

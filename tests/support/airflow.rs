@@ -90,7 +90,7 @@ impl RecordedAirflow {
             broken: None,
         };
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let url = format!("http://{}", listener.local_addr().expect("it is bound"));
+        let url = format!("http://{}", listener.local_addr().expect("the listener is bound"));
         let server =
             Self { url, engine: Arc::new(Mutex::new(engine)), answers: Arc::new(recorded_answers()) };
         let routes = Router::new()
@@ -121,7 +121,8 @@ impl RecordedAirflow {
     }
 
     fn answer_with(&self, name: &str, change: impl FnOnce(&mut Value)) -> Response {
-        let (status, body) = self.answers.get(name).unwrap_or_else(|| panic!("no recorded answer {name}"));
+        let (status, body) =
+            self.answers.get(name).unwrap_or_else(|| panic!("no recorded response named {name}"));
         let mut body = body.clone();
         change(&mut body);
         (*status, Json(body)).into_response()
@@ -153,15 +154,18 @@ impl RecordedAirflow {
 fn recorded_answers() -> BTreeMap<String, (StatusCode, Value)> {
     let packed = include_bytes!("../data/airflow-answers.jsonl.gz");
     let mut text = String::new();
-    flate2::read::GzDecoder::new(packed.as_slice()).read_to_string(&mut text).expect("it is gzip");
-    let exchanges = text.lines().map(|line| serde_json::from_str::<Value>(line).expect("it is JSON"));
+    flate2::read::GzDecoder::new(packed.as_slice())
+        .read_to_string(&mut text)
+        .expect("the recording is valid gzip");
+    let exchanges = text.lines().map(|line| serde_json::from_str::<Value>(line).expect("each line is JSON"));
     // The first line describes the origin of the recording.
     let answers = exchanges.skip(1).map(|exchange| {
         let status = exchange["status"].as_u64().and_then(|status| u16::try_from(status).ok());
-        let status = StatusCode::from_u16(status.expect("it is a number")).expect("it is a status");
-        let body =
-            serde_json::from_str(exchange["answer"].as_str().expect("it is text")).expect("it is JSON");
-        (exchange["name"].as_str().expect("it has a name").to_owned(), (status, body))
+        let status = StatusCode::from_u16(status.expect("the status is a number"))
+            .expect("the status is a valid HTTP status");
+        let body = serde_json::from_str(exchange["answer"].as_str().expect("the recorded body is a string"))
+            .expect("the recorded body is JSON");
+        (exchange["name"].as_str().expect("the exchange has a name").to_owned(), (status, body))
     });
     answers.collect()
 }
@@ -223,12 +227,12 @@ async fn pool(
             (None, Some(_)) => return server.answer("pool_patch_without_pool"),
         }
     }
-    let slots = body["slots"].as_i64().expect("it is a number");
+    let slots = body["slots"].as_i64().expect("slots is a number");
     if slots < -1 {
         return server.answer("pool_patch_below_minus_one");
     }
     let mut engine = server.engine();
-    *engine.slots.get_mut(name.as_str()).expect("it is known") = slots;
+    *engine.slots.get_mut(name.as_str()).expect("the pool exists") = slots;
     if query.get("update_mask").is_none_or(|mask| mask.contains("include_deferred"))
         && let Some(given) = body["include_deferred"].as_bool()
     {
@@ -281,7 +285,7 @@ async fn new_run(
     if body.get("logical_date").is_none() {
         return server.answer("run_without_logical_date");
     }
-    let run = body["dag_run_id"].as_str().expect("it has an id").to_owned();
+    let run = body["dag_run_id"].as_str().expect("the request has a run ID").to_owned();
     if server.engine().runs.contains(&run) {
         return server.answer("run_again");
     }
@@ -319,7 +323,7 @@ async fn tasks(
             && query.get("end_date_lte").is_none_or(|to| ended <= to.as_str())
     };
     server.answer_with("failed", |answer| {
-        let tasks = answer["task_instances"].as_array_mut().expect("it is a list");
+        let tasks = answer["task_instances"].as_array_mut().expect("task_instances is an array");
         let older = tasks.iter().map(|task| {
             let mut task = task.clone();
             task["task_id"] = "older".into();
@@ -389,8 +393,8 @@ async fn clear(
     }
     drop(engine);
     server.answer_with(if is_dry { "clear_dry_run" } else { "clear" }, |answer| {
-        let tasks = answer["task_instances"].as_array_mut().expect("it is a list");
-        let one = tasks.first().expect("it is not empty").clone();
+        let tasks = answer["task_instances"].as_array_mut().expect("task_instances is an array");
+        let one = tasks.first().expect("the recorded task list is not empty").clone();
         *tasks = cleared
             .iter()
             .map(|(task, index, state)| {

@@ -62,7 +62,10 @@ pub(crate) fn check_circles(files: &[(String, String)]) -> Vec<Breach> {
         Breach::new(
             place,
             1,
-            format!("is in a circle of imports by {others:?}: move what both need below them"),
+            format!(
+                "is in an import cycle through {others:?}: move the shared items to a module that both can \
+                 import"
+            ),
         )
     };
     needs.iter().map(told).collect()
@@ -106,5 +109,9 @@ fn files_that_need_each_other_are_found_and_a_module_that_hands_on_is_not_one() 
     let face = ("lib", "mod a;\nmod b;\npub use a::A;\npub use b::{B, C};\nuse a::run;");
     assert_eq!(circles(&[face, ("a", "use super::B;"), ("b", "use std::fmt;")]), 0);
     assert_eq!(circles(&[face, ("a", "use super::B;"), ("b", "fn b() { crate::a::c() }")]), 2);
-    assert_eq!(circles(&[face, ("a", "use super::D;"), ("b", "")]), 2, "the module has an item of its own");
+    assert_eq!(
+        circles(&[face, ("a", "use super::D;"), ("b", "")]),
+        2,
+        "the root module defines an item itself"
+    );
 }

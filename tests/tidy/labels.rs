@@ -16,7 +16,7 @@ pub(crate) fn check_labels(files: &[(String, String)]) -> Vec<Breach> {
         if let Some(label) = definition(text)
             && let Some((other, at)) = defined.insert(label, (path, line))
         {
-            breach(path, line, format!("{label} is also the label of {other}:{at}"));
+            breach(path, line, format!("{label} is already defined at {other}:{at}"));
         }
     }
     let prefixes: BTreeSet<&str> = defined.keys().filter_map(|label| prefix(label)).collect();
@@ -41,7 +41,7 @@ pub(crate) fn check_labels(files: &[(String, String)]) -> Vec<Breach> {
         breach(
             path,
             *line,
-            format!("{label} is named nowhere: name it in the code or the test that keeps it"),
+            format!("{label} is never cited: cite it in the code or test that enforces the rule"),
         );
     }
     breaches

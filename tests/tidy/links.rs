@@ -12,7 +12,7 @@ pub(crate) fn check_links(root: &Path, files: &[(String, String)]) -> Vec<Breach
     let pages = files.iter().filter(|(path, _)| path.ends_with(".md"));
     let broken = |(page, text): &(String, String)| -> Vec<Breach> {
         let broken = links(text).filter(|(_, link)| leads_nowhere(root, files, page, link));
-        broken.map(|(line, link)| Breach::new(page, line, format!("{link} leads nowhere"))).collect()
+        broken.map(|(line, link)| Breach::new(page, line, format!("broken link: {link}"))).collect()
     };
     pages.flat_map(broken).collect()
 }

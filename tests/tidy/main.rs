@@ -24,7 +24,7 @@ use rules::{IO, check, check_io_entry};
 #[test]
 fn the_tree_keeps_its_rules() {
     let files = tree();
-    assert!(files.iter().any(|(path, _)| path == "src/lib.rs"), "the tree was not found");
+    assert!(files.iter().any(|(path, _)| path == "src/lib.rs"), "the repository's files were not found");
     let breaches: Vec<String> = files
         .iter()
         .flat_map(|(path, text)| check(path, text))
@@ -34,7 +34,7 @@ fn the_tree_keeps_its_rules() {
         .chain(check_links(Path::new(env!("CARGO_MANIFEST_DIR")), &files))
         .map(|breach| breach.to_string())
         .collect();
-    assert!(breaches.is_empty(), "{} breaches:\n{}", breaches.len(), breaches.join("\n"));
+    assert!(breaches.is_empty(), "{} violations:\n{}", breaches.len(), breaches.join("\n"));
 }
 
 /// Checks that migration numbers are unique. The database tracks migrations by number and rejects a second
@@ -85,7 +85,8 @@ fn additions_to_the_tables_only_add() {
 #[test]
 fn every_test_that_a_fault_is_said_to_have_exists() {
     let files = tree();
-    let table = files.iter().find(|(path, _)| path == "tests/data/faults.md").expect("the table is there");
+    let table =
+        files.iter().find(|(path, _)| path == "tests/data/faults.md").expect("the fault table exists");
     let named: Vec<(&str, &str)> = table.1.split('`').filter_map(|name| name.split_once("::")).collect();
     let exists = |(place, test): &&(&str, &str)| {
         let function = format!("fn {test}()");
@@ -95,7 +96,7 @@ fn every_test_that_a_fault_is_said_to_have_exists() {
         })
     };
     let missing: Vec<_> = named.iter().filter(|name| !exists(name)).collect();
-    assert!(named.len() > 30, "only {} tests are named", named.len());
+    assert!(named.len() > 30, "the fault table lists only {} tests", named.len());
     assert!(missing.is_empty(), "these tests do not exist: {missing:#?}");
 }
 
@@ -104,8 +105,9 @@ fn every_test_that_a_fault_is_said_to_have_exists() {
 fn every_planted_bug_still_applies() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut patches = Vec::new();
-    for entry in fs::read_dir(root.join("tests/sim/mutants")).expect("the planted bugs are there") {
-        patches.push(entry.expect("a folder of the project can be listed").path());
+    for entry in fs::read_dir(root.join("tests/sim/mutants")).expect("the directory of mutant patches exists")
+    {
+        patches.push(entry.expect("the directory is readable").path());
     }
     patches.retain(|path| path.extension().is_some_and(|kind| kind == "patch"));
     patches.sort();
@@ -115,7 +117,7 @@ fn every_planted_bug_still_applies() {
     };
     let failing: Vec<_> = patches.iter().filter(fails).collect();
     assert!(patches.len() >= 20, "only {} planted bugs", patches.len());
-    assert!(failing.is_empty(), "these no longer apply: {failing:#?}");
+    assert!(failing.is_empty(), "these patches no longer apply: {failing:#?}");
 }
 
 /// Returns the path, relative to the repository root, and the content of every text file in the project.
@@ -141,7 +143,7 @@ fn collect(root: &Path, folder: &Path, found: &mut Vec<(String, String)>) {
     const KINDS: &[&str] = &["rs", "md", "toml", "sh", "py", "sql", ""];
     let Ok(entries) = fs::read_dir(folder) else { return };
     for entry in entries {
-        let path = entry.expect("a folder of the project can be listed").path();
+        let path = entry.expect("the directory is readable").path();
         if path.is_dir() {
             if !path.ends_with("target") {
                 collect(root, &path, found);
@@ -149,7 +151,7 @@ fn collect(root: &Path, folder: &Path, found: &mut Vec<(String, String)>) {
             continue;
         }
         let kind = path.extension().map_or("", |kind| kind.to_str().unwrap_or("not text"));
-        let name = path.strip_prefix(root).expect("it lies below the root").to_string_lossy();
+        let name = path.strip_prefix(root).expect("the path is under the repository root").to_string_lossy();
         match fs::read_to_string(&path) {
             Ok(text) if KINDS.contains(&kind) => found.push((name.into_owned(), text)),
             // These rules do not apply to binary files such as recordings and images.

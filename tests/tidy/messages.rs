@@ -34,13 +34,13 @@ fn every_message_stands_in_the_list_that_people_read() {
     }
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(FILE);
     if std::env::var_os("QUORATE_WRITE_REFERENCES").is_some() {
-        fs::write(&file, &list).expect("the folder is writable");
+        fs::write(&file, &list).expect("the directory is writable");
     }
-    let committed = fs::read_to_string(file).expect("it is committed");
+    let committed = fs::read_to_string(file).expect("the message list is committed");
     let differs = list.lines().zip(committed.lines()).find(|(now, then)| now != then);
     assert!(
         list == committed,
-        "{FILE} is out of date, first at {differs:?}: `just references` writes it anew; read what has changed"
+        "{FILE} is out of date, first at {differs:?}: run `just references` and review the diff"
     );
 }
 

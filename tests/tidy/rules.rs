@@ -87,17 +87,21 @@ pub(crate) fn check(path: &str, text: &str) -> Vec<Breach> {
     let mut breach = |line: usize, rule: String| breaches.push(Breach::new(path, line, rule));
     for (number, line) in text.lines().enumerate() {
         for word in UNWANTED.iter().filter(|word| stands_in(line, word)) {
-            breach(number + 1, format!("{word:?} may not stand in the project"));
+            breach(number + 1, format!("{word:?} is not allowed in the project"));
         }
     }
     if !path.ends_with(".rs") {
         return breaches;
     }
     if !text.starts_with("//!") {
-        breach(1, "a file opens with `//!`: what it is, what it is not, one invariant".to_owned());
+        breach(
+            1,
+            "a file must start with a `//!` comment that states its purpose, its scope and one invariant"
+                .to_owned(),
+        );
     }
     if path == "src/main.rs" && text.lines().count() > MAIN_LINES {
-        breach(MAIN_LINES + 1, format!("main.rs has at most {MAIN_LINES} lines"));
+        breach(MAIN_LINES + 1, format!("main.rs must have at most {MAIN_LINES} lines"));
     }
     let code = without_comments_and_strings(text);
     let shipped = without_tests(path, &code);
@@ -106,12 +110,12 @@ pub(crate) fn check(path: &str, text: &str) -> Vec<Breach> {
     }
     if path.starts_with("src/") {
         for line in logs_without_target(shipped) {
-            breach(line, "a log event or span must begin with `target: LOG_TARGET`".to_owned());
+            breach(line, "a log event or span must start with `target: LOG_TARGET`".to_owned());
         }
     }
     if path != QUORUM_ARITHMETIC {
         for (number, line) in shipped.lines().enumerate().filter(|(_, line)| is_quorum_arithmetic(line)) {
-            breach(number + 1, format!("`{}`: only {QUORUM_ARITHMETIC} computes quorums", line.trim()));
+            breach(number + 1, format!("`{}`: only {QUORUM_ARITHMETIC} may compute quorums", line.trim()));
         }
     }
     breaches
@@ -133,7 +137,7 @@ fn check_world(path: &str, line: usize, named: &[String], breach: &mut impl FnMu
     }
     for world in WORLD {
         if named.len() >= world.len() && named.iter().zip(*world).all(|(part, other)| part == other) {
-            breach(line, format!("`{}` outside the files listed as I/O", world.join("::")));
+            breach(line, format!("`{}` is only allowed in the files listed as I/O", world.join("::")));
         }
     }
 }
@@ -145,7 +149,7 @@ fn covers(entry: &str, path: &str) -> bool {
 /// Checks that an entry of [`IO`] exists.
 pub(crate) fn check_io_entry(entry: &str, files: &[(String, String)]) -> Option<Breach> {
     let exists = files.iter().any(|(path, _)| covers(entry, path));
-    (!exists).then(|| Breach::new(entry, 1, "is listed as I/O and does not exist".to_owned()))
+    (!exists).then(|| Breach::new(entry, 1, "is listed as I/O but does not exist".to_owned()))
 }
 
 /// Returns the lines of log events and spans that do not name their target.

@@ -155,13 +155,16 @@ mod tests {
 
     #[tokio::test]
     async fn a_command_reads_the_target_and_gets_the_plans_exact_bytes() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let script = r#"case $1 in
             read) echo '{"kind":"slots", "slots":6}' ;;
             *) cat > "$0/$1" ;;
         esac"#;
         let exec = shell(script, folder.path(), LONG);
-        assert_eq!(exec.read(&plan()).await.expect("it says one"), DesiredState::Slots { slots: 6 });
+        assert_eq!(
+            exec.read(&plan()).await.expect("the command prints a state"),
+            DesiredState::Slots { slots: 6 }
+        );
         for (aim, verb) in [(Aim::Desired, "apply"), (Aim::Rollback, "rollback"), (Aim::Revert, "rollback")] {
             exec.set(&certified_plan(&plan()), aim, Attempt::FIRST).await.expect("it succeeds");
             let path = folder.path().join(verb);
@@ -172,7 +175,7 @@ mod tests {
 
     #[tokio::test]
     async fn failures_and_nonsense_are_told_with_their_words() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let failing = shell("echo no such pool >&2; exit 3", folder.path(), LONG);
         match failing.read(&plan()).await {
             Err(ActuatorError::Failed { status, complaint, .. }) => {
@@ -190,14 +193,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_command_that_neither_reads_nor_stops_writing_is_survived() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let deaf = shell("exec <&-; head -c 1000000 /dev/zero; exit 0", folder.path(), LONG);
         deaf.set(&certified_plan(&plan()), Aim::Desired, Attempt::FIRST).await.expect("it succeeds");
     }
 
     #[tokio::test]
     async fn a_command_that_hangs_is_killed_with_its_children() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let script = r#"FOLDER=$0 sleep 600 & wait"#;
         let hanging = shell(script, folder.path(), Duration::from_millis(500));
         let read = hanging.read(&plan()).await;
@@ -208,7 +211,7 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(LONG, gone).await.expect("nothing of the command is left");
+        tokio::time::timeout(LONG, gone).await.expect("all of the command's processes have exited");
     }
 
     /// Returns whether any running process has the directory in its arguments or environment.

@@ -89,7 +89,7 @@ pub enum ActuatorError {
         source: std::io::Error,
     },
     /// The command timed out and was killed.
-    #[error("{command} did not end within {seconds} s and was killed")]
+    #[error("{command} timed out after {seconds} s and was killed")]
     Timeout {
         /// The command that was run.
         command: String,
@@ -124,7 +124,7 @@ pub enum ActuatorError {
         source: HttpError,
     },
     /// The engine responded with an error status.
-    #[error("cannot {doing}: it answered {status}: {said}; {next}")]
+    #[error("cannot {doing}: the engine returned {status}: {said}; {next}")]
     EngineRefused {
         /// The operation that failed, including the engine's address.
         doing: String,
@@ -147,8 +147,8 @@ pub enum ActuatorError {
     },
     /// The plan is for a different kind of target than this actuator handles.
     #[error(
-        "the plan is for {plan}, but this agent was started for {actuator}: compare the target in the policy \
-         file with the agent's flags or file"
+        "the plan is for {plan}, but this agent is configured for {actuator}: compare the target in \
+         the policy file with the agent's flags or config file"
     )]
     OtherKind {
         /// The kind of target that the plan is for.
@@ -158,7 +158,8 @@ pub enum ActuatorError {
     },
     /// The change would affect more tasks than the plan allows.
     #[error(
-        "cannot {doing}: {found} is more than the {most} that the plan allows; next: retry them by hand, or raise `most`"
+        "cannot {doing}: {found} tasks exceed the plan's limit of {most}; next: retry them manually, \
+         or raise `most`"
     )]
     TooMany {
         /// The operation that was refused.
@@ -169,7 +170,7 @@ pub enum ActuatorError {
         most: u32,
     },
     /// A multi-step change failed after some of its steps had completed.
-    #[error("{done} of {of} failed tasks run again, then: {source}")]
+    #[error("retried {done} of {of} failed tasks before this error: {source}")]
     Halfway {
         /// The number of tasks that were retried.
         done: u64,
@@ -183,7 +184,10 @@ pub enum ActuatorError {
     #[error(transparent)]
     Secret(#[from] SecretError),
     /// A secret or other value contains characters that are invalid in an HTTP header.
-    #[error("cannot {doing}: the value of the header {header} has characters that headers cannot carry")]
+    #[error(
+        "cannot {doing}: the value of the header {header} contains characters that are not allowed in HTTP \
+         headers"
+    )]
     Header {
         /// The operation that failed, including the engine's address.
         doing: String,
@@ -191,7 +195,7 @@ pub enum ActuatorError {
         header: String,
     },
     /// The worker pool has stopped or cannot save its state.
-    #[error("the worker pool: {0}")]
+    #[error("worker pool error: {0}")]
     Pool(String),
 }
 
@@ -206,11 +210,11 @@ impl ActuatorError {
 const fn kind(plan: &Plan) -> &'static str {
     match &plan.limits {
         Limits::Slots { .. } => "a pool's slots",
-        Limits::Switch {} => "a switch that is paused or running",
-        Limits::Tasks { .. } => "tasks that are told to run again",
+        Limits::Switch {} => "a pause/resume switch",
+        Limits::Tasks { .. } => "retries of failed tasks",
         Limits::Number { .. } => "a number",
-        Limits::Choice { .. } => "a choice among names",
-        Limits::Notice {} => "a notice to people",
+        Limits::Choice { .. } => "a choice between named values",
+        Limits::Notice {} => "a notification",
     }
 }
 
@@ -234,14 +238,14 @@ fn shown<'a>(text: String, secrets: impl IntoIterator<Item = &'a Secret>) -> Str
 const fn advice(status: StatusCode) -> &'static str {
     match status {
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-            "next: check the user, password or token, and what it may do"
+            "next: check the user, the password or token, and the user's permissions"
         }
         StatusCode::NOT_FOUND => "next: check the name and the address",
         StatusCode::TOO_MANY_REQUESTS
         | StatusCode::BAD_GATEWAY
         | StatusCode::SERVICE_UNAVAILABLE
-        | StatusCode::GATEWAY_TIMEOUT => "next: wait; it is tried again while the plan is valid",
-        _ => "next: check that this version of the engine knows the request",
+        | StatusCode::GATEWAY_TIMEOUT => "next: wait; the agent retries while the plan is valid",
+        _ => "next: check that this version of the engine supports the request",
     }
 }
 

@@ -119,11 +119,12 @@ mod tests {
 
     #[test]
     fn a_file_holds_one_line_that_not_everybody_can_read() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let path = folder.path().join("token");
         let source = SecretSource::File(path.clone());
         assert!(matches!(source.read(), Err(SecretError::File(SecretFileError::Unreadable { .. }))));
-        fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755)).expect("it is ours");
+        fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755))
+            .expect("the test owns the path");
         let rows: [(&[u8], u32, Option<&str>); 7] = [
             (b"s3cret\n", 0o600, None),
             (b"s3cret", 0o640, None),
@@ -134,8 +135,8 @@ mod tests {
             (&[0xc3, 0x28], 0o600, Some("cannot read the secret")),
         ];
         for (content, mode, problem) in rows {
-            fs::write(&path, content).expect("the folder is writable");
-            fs::set_permissions(&path, fs::Permissions::from_mode(mode)).expect("the file is ours");
+            fs::write(&path, content).expect("the directory is writable");
+            fs::set_permissions(&path, fs::Permissions::from_mode(mode)).expect("the test owns the file");
             match (source.read(), problem) {
                 (Ok(secret), None) => assert_eq!(secret.expose(), "s3cret"),
                 (Err(error), Some(problem)) => {

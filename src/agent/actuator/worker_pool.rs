@@ -171,7 +171,7 @@ impl WorkerPool {
 }
 
 fn ended() -> ActuatorError {
-    ActuatorError::Pool("it has ended".to_owned())
+    ActuatorError::Pool("the pool has stopped".to_owned())
 }
 
 impl Actuator for WorkerPool {
@@ -195,7 +195,7 @@ impl Actuator for WorkerPool {
         let request = PoolRequest::Set(aim.of(plan.document()), answer);
         self.requests.send(request).await.map_err(|_| ended())?;
         let kept = answered.await.map_err(|_| ended())?;
-        kept.map_err(|error| ActuatorError::Pool(format!("cannot keep its state: {error}")))
+        kept.map_err(|error| ActuatorError::Pool(format!("cannot save the state: {error}")))
     }
 }
 
@@ -254,7 +254,9 @@ impl Pool {
             DesiredState::Retried { .. }
             | DesiredState::Chosen { .. }
             | DesiredState::Untold {}
-            | DesiredState::Told { .. } => return Err(io::Error::other("it has slots and a pause, no more")),
+            | DesiredState::Told { .. } => {
+                return Err(io::Error::other("a worker pool supports only slots and pausing"));
+            }
         };
         replace_file(&self.settings.state_file, &serde_json::to_vec(&next)?)?;
         self.kept = next;
@@ -325,10 +327,10 @@ async fn export(client: &HttpClient, address: &str, request: ExportMetricsServic
     match client.post(&url, "application/x-protobuf", request.encode_to_vec(), EXPORT_BOUNDS).await {
         Ok(answer) if answer.status.is_success() => {}
         Ok(answer) => tracing::warn!(
-            target: LOG_TARGET, %url, status = %answer.status, "the worker pool's metrics were refused"
+            target: LOG_TARGET, %url, status = %answer.status, "the collector rejected the worker pool's metrics"
         ),
         Err(error) => tracing::warn!(
-            target: LOG_TARGET, %url, %error, "the worker pool's metrics were not taken"
+            target: LOG_TARGET, %url, %error, "cannot export the worker pool's metrics"
         ),
     }
 }
@@ -364,12 +366,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_pool_has_the_slots_it_was_given_also_after_a_restart() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let pool = WorkerPool::start(settings(folder.path())).expect("it is new");
         assert_eq!(pool.read(&plan()).await.expect("it runs"), slots(3));
         pool.set(&certified_plan(&plan()), Aim::Desired, Attempt::FIRST).await.expect("it runs");
         assert_eq!(pool.read(&plan()).await.expect("it runs"), slots(6));
-        let again = WorkerPool::start(settings(folder.path())).expect("its file is whole");
+        let again = WorkerPool::start(settings(folder.path())).expect("the state file is intact");
         assert_eq!(again.read(&plan()).await.expect("it runs"), slots(6));
         again.set(&certified_plan(&plan()), Aim::Rollback, Attempt::FIRST).await.expect("it runs");
         assert_eq!(again.read(&plan()).await.expect("it runs"), slots(3));
@@ -377,7 +379,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_pool_can_be_paused_and_resumed_and_keeps_its_slots() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let pool = WorkerPool::start(settings(folder.path())).expect("it is new");
         let pause = Plan {
             limits: Limits::Switch {},
@@ -396,8 +398,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_damaged_file_is_refused() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
-        std::fs::write(folder.path().join("pool"), b"{\"slots\":3}").expect("the folder is writable");
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        std::fs::write(folder.path().join("pool"), b"{\"slots\":3}").expect("the directory is writable");
         assert!(WorkerPool::start(settings(folder.path())).is_err());
     }
 
@@ -410,7 +412,7 @@ mod tests {
         let routes = Router::new().route("/v1/metrics", post(receive));
         tokio::spawn(axum::serve(listener, routes).into_future());
 
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let pool = WorkerPool::start(WorkerPoolSettings {
             job_every: Some(Duration::from_millis(1)),
             job_takes: Duration::from_secs(600),

@@ -137,7 +137,7 @@ impl AgentFile {
         if file.engine.is_empty() {
             return Err(ConfigError::of_file(
                 name,
-                "it has no [[engine]]; `quorate config example --agent` shows some",
+                "the file has no [[engine]] table; run `quorate config example --agent` for examples",
             ));
         }
         let mut engines: Vec<EngineTable> = Vec::new();
@@ -180,14 +180,18 @@ impl Cover {
     fn check_use(&self, parts: &[&str], uses_name: bool) -> Result<(), String> {
         for (id, part) in self.ids.iter().flat_map(|id| parts.iter().map(move |part| (id, part))) {
             if !id.has_part(part) {
-                return Err(format!("{{target.{part}}} has no value, because {id} has no {{{part}}}"));
+                return Err(format!(
+                    "{{target.{part}}} has no value, because the pattern {id} has no {{{part}}}"
+                ));
             }
         }
         let is_one = matches!(&self.ids[..], [id] if id.only().is_some());
         if is_one || uses_name || !parts.is_empty() {
             return Ok(());
         }
-        Err("these targets would all change the same thing: use {target}, or {target.NAME} for a {NAME} in `id`".to_owned())
+        Err("these targets would all change the same resource: use {target}, or {target.NAME} for a {NAME} \
+             in `id`"
+            .to_owned())
     }
 }
 
@@ -200,7 +204,7 @@ impl Checking<'_> {
     fn span(&self, span: Option<&Spanned<SpanText>>) -> Result<Option<Millis>, ConfigError> {
         match span {
             Some(span) if span.get_ref().0 < Millis::from_secs(1) => {
-                Err(self.source.error(span.span(), "it must be at least 1s"))
+                Err(self.source.error(span.span(), "the duration must be at least 1s"))
             }
             Some(_) | None => Ok(span.map(|span| span.get_ref().0)),
         }
@@ -208,7 +212,7 @@ impl Checking<'_> {
 
     fn owners(&self, texts: &Spanned<Texts>) -> Result<BTreeSet<String>, ConfigError> {
         match texts.get_ref().all() {
-            [] => Err(self.source.error(texts.span(), "name at least one owner, as the root does")),
+            [] => Err(self.source.error(texts.span(), "list at least one owner, using its name in the root")),
             owners => Ok(owners.iter().cloned().collect()),
         }
     }
@@ -251,7 +255,7 @@ impl Checking<'_> {
         let except = table.except.as_ref().map(|except| self.patterns(except)).transpose()?;
         let cover = Cover { ids: self.patterns(&table.id)?, except: except.unwrap_or_default() };
         if cover.ids.is_empty() {
-            return Err(wrong("it names no target"));
+            return Err(wrong("`id` must list at least one target"));
         }
         let (mut ways, mut texts) = (Vec::new(), Vec::new());
         let of_airflow = [
@@ -260,7 +264,8 @@ impl Checking<'_> {
             table.airflow_failed_tasks.map(AirflowTarget::FailedTasks),
         ];
         for mut target in of_airflow.into_iter().flatten() {
-            let airflow = airflow.ok_or_else(|| wrong("its engine needs `airflow = { url = ... }`"))?;
+            let airflow =
+                airflow.ok_or_else(|| wrong("this target's engine needs `airflow = { url = ... }`"))?;
             texts.push(target.name_mut().clone());
             ways.push(Through::Airflow(self.airflow(airflow, target)?));
         }
@@ -276,7 +281,9 @@ impl Checking<'_> {
             ways.push(Through::Exec(Command { program, arguments: arguments.to_vec(), timeout }));
             texts.extend(words);
         } else if let Some(timeout) = &table.command_timeout {
-            return Err(self.source.error(timeout.span(), "this table has no `command`"));
+            return Err(self
+                .source
+                .error(timeout.span(), "`command_timeout` is set, but this table has no `command`"));
         }
         ways.extend(table.http_file.map(|path| Through::Http(self.folder.join(path))));
         ways.extend(table.worker_pool.map(|pool| Through::WorkerPool { slots: pool.slots }));

@@ -32,7 +32,7 @@ impl FromStr for Pattern {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = |why: &str| format!("{text:?} is not a target's name or a pattern: {why}");
+        let wrong = |why: &str| format!("{text:?} is not a valid target name or pattern: {why}");
         let (mut pieces, mut rest) = (Vec::new(), text);
         while !rest.is_empty() || pieces.is_empty() {
             let piece;
@@ -42,7 +42,7 @@ impl FromStr for Pattern {
                 let part = after.split_once('}').filter(|(name, _)| is_name(name));
                 let (name, after) = part.ok_or_else(|| wrong("write a placeholder like {dag_id}"))?;
                 if pieces.contains(&Piece::Part(name.to_owned())) {
-                    return Err(wrong("it has one placeholder twice"));
+                    return Err(wrong("it uses the same placeholder twice"));
                 }
                 (Piece::Part(name.to_owned()), after)
             } else {
@@ -54,7 +54,9 @@ impl FromStr for Pattern {
             pieces.push(piece);
         }
         if pieces.iter().filter(|piece| !matches!(piece, Piece::Text(_))).count() > MOST_WILDCARDS {
-            return Err(wrong(&format!("it may have at most {MOST_WILDCARDS} stars and placeholders")));
+            return Err(wrong(&format!(
+                "it may have at most {MOST_WILDCARDS} `*` wildcards and placeholders in total"
+            )));
         }
         Ok(Self { text: text.to_owned(), pieces })
     }

@@ -23,14 +23,14 @@ fn mistakes_are_refused_with_their_place() {
         ("name = \"trial\"", "name = \"prefect\"", "another engine has this name"),
         ("stale_after = \"30s\"", "stale_after = \"0s\"", "at least 1s"),
         ("\"{target.pool}\"", "\"{target.name}\"", "airflow/pool/{pool} has no {name}"),
-        ("\"{target.pool}\"", "\"{pool}\"", "would all change the same thing"),
+        ("\"{target.pool}\"", "\"{pool}\"", "would all change the same resource"),
         ("user = \"quorate\"", "token_file = \"t\"", "needs one login"),
-        ("http_file =", "airflow_dag =", "its engine needs `airflow"),
+        ("http_file =", "airflow_dag =", "this target's engine needs `airflow"),
         ("http_file =", "# http_file =", "give exactly one of"),
         ("command_timeout =", "http_file =", "give exactly one of"),
-        ("billing_*", "billing ?", "is not a target's name or a pattern"),
-        ("[\"trial/a\", \"trial/b\"]", "[]", "it names no target"),
-        (AGENT_EXAMPLE, "", "it has no [[engine]]"),
+        ("billing_*", "billing ?", "is not a valid target name or pattern"),
+        ("[\"trial/a\", \"trial/b\"]", "[]", "`id` must list at least one target"),
+        (AGENT_EXAMPLE, "", "the file has no [[engine]]"),
     ] {
         let error =
             AgentFile::parse("f", &AGENT_EXAMPLE.replace(right, wrong), Path::new("")).expect_err(wrong);
@@ -43,15 +43,15 @@ async fn each_target_is_read_under_its_own_name_and_all_share_one_login() {
     let asked = Arc::new(Mutex::new(Vec::new()));
     let note = Arc::clone(&asked);
     let engine = Router::new().fallback(async move |uri: Uri| {
-        note.lock().expect("nobody panics with it").push(uri.path().to_owned());
+        note.lock().expect("the lock is not poisoned").push(uri.path().to_owned());
         Json(json!({"access_token": "token", "slots": 7, "include_deferred": false}))
     });
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));
     tokio::spawn(axum::serve(listener, engine).into_future());
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let write = |name, text: &str| {
-        replace_private_file(&folder.path().join(name), text.as_bytes()).expect("it is ours");
+        replace_private_file(&folder.path().join(name), text.as_bytes()).expect("the test owns the path");
     };
     let requests = include_str!("../../../examples/engines/prefect-work-pool.toml")
         .replace("http://127.0.0.1:4200", &url)
@@ -63,10 +63,10 @@ async fn each_target_is_read_under_its_own_name_and_all_share_one_login() {
         .replace("worker_pool_metrics", "# ")
         .replace("\"./scale\"", r#""sh", "-c", 'printf "{\"kind\":\"slots\",\"slots\":$1}"'"#);
     let file = AgentFile::parse("f", &text, folder.path()).expect("it is the example");
-    let error = FileTargets::open(&file, folder.path()).expect_err("its requests name one pool");
+    let error = FileTargets::open(&file, folder.path()).expect_err("the request file hard-codes one pool");
     assert!(error.message().contains("prefect.toml: these targets would all change the same"), "{error}");
     write("prefect.toml", &requests.replace("work_pools/etl", "work_pools/{target.pool}"));
-    let mut targets = FileTargets::open(&file, folder.path()).expect("all is there");
+    let mut targets = FileTargets::open(&file, folder.path()).expect("all referenced files exist");
 
     let mut actuator = |name: &str| targets.actuator(&TargetId::new(name).expect(name));
     assert!(actuator("airflow/dag/billing_eu").is_none() && actuator("other").is_none());
@@ -76,7 +76,7 @@ async fn each_target_is_read_under_its_own_name_and_all_share_one_login() {
         readings.spawn(async move { actuator.read(&plan()).await.expect(name) });
     }
     assert_eq!(readings.join_all().await, [DesiredState::Slots { slots: 7 }; 4]);
-    let mut asked = asked.lock().expect("nobody panics with it").clone();
+    let mut asked = asked.lock().expect("the lock is not poisoned").clone();
     asked.sort();
     assert_eq!(asked, ["/api/v2/pools/a", "/api/v2/pools/b", "/api/work_pools/c", "/auth/token"]);
     assert_eq!(

@@ -117,8 +117,10 @@ impl<T: Targets> Assignment<T> {
         self.common.paths.save_owners(&owners)?;
         let names = Vec::from_iter(owners.iter().map(String::as_str)).join(", ");
         self.owners = Some(Arc::new(owners));
-        let message =
-            format!("the agent's file names no `owner`; from now on only targets of {names} are served");
+        let message = format!(
+            "the agent's config file sets no `owner`; from now on only targets owned by {names} are \
+                 served"
+        );
         Ok(Some(Event::Warning { message }.into()))
     }
 

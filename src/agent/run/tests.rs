@@ -51,7 +51,7 @@ const CALM: Millis = Millis::from_secs(300);
 
 #[tokio::test]
 async fn a_plan_is_verified_applied_read_back_and_accounted_for() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let mut cluster = Cluster::start().await;
     let target = Target::obedient(slots(3));
     let mut agent = start(settings(&cluster.addresses, folder.path(), CALM), &target);
@@ -67,7 +67,7 @@ async fn a_plan_is_verified_applied_read_back_and_accounted_for() {
     agent.wait_for(|event| matches!(event, Event::ReadBack { .. }).then_some(())).await;
     agent.wait_for(|event| matches!(event, Event::ReceiptSent { replicas: 2 }).then_some(())).await;
     agent.stop().await;
-    let kept = |name| std::fs::read(folder.path().join("envelopes").join(name)).expect("it was kept");
+    let kept = |name| std::fs::read(folder.path().join("envelopes").join(name)).expect("the file was saved");
     assert_eq!(kept("root.json"), verified_root().envelope().to_json());
     assert_eq!(kept("head.json"), certified_head(&head).envelope().to_json());
     assert_eq!(kept("plan.json"), certified_plan(&plan).envelope().to_json());
@@ -91,7 +91,7 @@ impl Actuator for Watching {
     async fn set(&self, plan: &Certified<Plan>, aim: Aim, attempt: Attempt) -> Result<(), ActuatorError> {
         let events = self.events.upgrade().expect("the agent runs");
         let told = events.max_capacity() - events.capacity();
-        self.told.lock().expect("no test panics while it holds this").push(told);
+        self.told.lock().expect("the lock is not poisoned").push(told);
         self.target.set(plan, aim, attempt).await
     }
 }
@@ -100,7 +100,7 @@ impl Actuator for Watching {
 /// of date.
 #[tokio::test]
 async fn a_plan_is_told_of_only_after_the_target_was_set() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let mut cluster = Cluster::start().await;
     let (target, told) = (Target::obedient(slots(3)), Arc::new(Mutex::new(Vec::new())));
     let plan = plan_of_today();
@@ -112,8 +112,8 @@ async fn a_plan_is_told_of_only_after_the_target_was_set() {
     });
     // No events are consumed until the target has been set.
     assert_eq!(cluster.receipt().await.outcome, Outcome::Applied {});
-    let [told] = told.lock().expect("no test panics while it holds this")[..] else {
-        panic!("it was set once")
+    let [told] = told.lock().expect("the lock is not poisoned")[..] else {
+        panic!("the target must be set exactly once")
     };
     let mut before = Vec::new();
     for _ in 0..told {
@@ -147,7 +147,7 @@ impl Actuator for Slow {
 
 #[tokio::test]
 async fn a_stop_that_comes_while_the_target_is_read_is_heeded() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let cluster = Cluster::start().await;
     let (target, began) = (Target::obedient(slots(3)), Arc::new(Notify::new()));
     let plan = plan_of_today();
@@ -163,14 +163,14 @@ async fn a_stop_that_comes_while_the_target_is_read_is_heeded() {
     let idle =
         |event: &Event| matches!(event, Event::Idle { why } if *why == Idle::Hold.to_string()).then_some(());
     agent.wait_for(idle).await;
-    assert!(target.changes.lock().expect("it is free").is_empty());
+    assert!(target.changes.lock().expect("the lock is not poisoned").is_empty());
     agent.stop().await;
 }
 
 /// A notification has no state to read, so the outcome depends only on whether the actuator accepted it.
 #[tokio::test]
 async fn people_are_told_without_a_target_to_read() {
-    let policy = ShortName::new("scheduler-silent").expect("it is one");
+    let policy = ShortName::new("scheduler-silent").expect("the value is valid");
     let told = DesiredState::Told { policy, since: UnixMillis::new(7) };
     let notice = Plan {
         limits: Limits::Notice {},
@@ -188,19 +188,23 @@ async fn people_are_told_without_a_target_to_read() {
     {
         let mut cluster = Cluster::start().await;
         cluster.publish(&notice, &head_of_today(8, Mode::Act, &notice));
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let agent = start(settings(&cluster.addresses, folder.path(), CALM), &target);
         let receipt = cluster.receipt().await;
         assert_eq!((receipt.outcome, receipt.before), (outcome, DesiredState::Untold {}));
         assert_eq!(receipt.after, after);
-        assert_eq!(target.changes.lock().expect("it is free").len(), 1, "people are told once");
+        assert_eq!(
+            target.changes.lock().expect("the lock is not poisoned").len(),
+            1,
+            "the notification is sent once"
+        );
         agent.stop().await;
     }
 }
 
 #[tokio::test]
 async fn a_target_that_was_changed_in_part_is_told_as_that() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let mut cluster = Cluster::start().await;
     let mut target = Target::new(slots(3), |_, _| None);
     target.error = || ActuatorError::Halfway {
@@ -219,14 +223,17 @@ async fn a_target_that_was_changed_in_part_is_told_as_that() {
         Some(error.clone())
     };
     let error = agent.wait_for(failed).await;
-    assert!(error.starts_with("1 of 2 failed tasks run again, then: the worker pool: it refuses"), "{error}");
+    assert!(
+        error.starts_with("retried 1 of 2 failed tasks before this error: worker pool error: it refuses"),
+        "{error}"
+    );
     agent.wait_for(|event| matches!(event, Event::DoneInPart { .. }).then_some(())).await;
     agent.stop().await;
 }
 
 #[tokio::test]
 async fn receipts_that_no_replica_takes_are_given_up_one_by_one_and_counted() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let mut cluster = Cluster::start().await;
     let (target, plan) = (Target::obedient(slots(3)), plan_of_today());
     let older = Plan { seq: CycleNumber::new(36), ..plan.clone() };
@@ -240,7 +247,7 @@ async fn receipts_that_no_replica_takes_are_given_up_one_by_one_and_counted() {
             let progress = Progress::Done { outcome: Outcome::Noop {} };
             state.conclude(certified_plan(&older), progress, account, &agent_key());
         }
-        file.save(&state).expect("the folder is writable");
+        file.save(&state).expect("the directory is writable");
     }
     cluster.publish(&plan, &head_of_today(8, Mode::Act, &plan));
     let mut agent = start(settings(&cluster.addresses, folder.path(), CALM), &target);
@@ -256,7 +263,7 @@ async fn receipts_that_no_replica_takes_are_given_up_one_by_one_and_counted() {
 
 #[tokio::test]
 async fn a_lying_a_stalling_and_a_missing_replica_change_nothing() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let mut cluster = Cluster::start().await;
     let plan = plan_of_today();
     let forged = Head { number: quorate_types::HeadNumber::new(99), ..head_of_today(99, Mode::Hold, &plan) };
@@ -301,7 +308,8 @@ async fn of_two_roots_that_owners_signed_the_one_that_enough_replicas_serve_is_f
     };
     let one_each = [addresses[0].clone(), addresses[1].clone(), missing];
     for (asked, expected) in [(addresses, Some(&in_force)), (one_each.to_vec(), None)] {
-        let replicas = Replicas::new(HttpClient::new(), &asked, committee().size()).expect("they are enough");
+        let replicas =
+            Replicas::new(HttpClient::new(), &asked, committee().size()).expect("there are enough addresses");
         let root = replicas.root(Epoch::new(2), verified).await;
         let digest = root.as_deref().and_then(verified);
         assert_eq!(digest, expected.map(|root| Digest::of(&root.to_bytes())));
@@ -310,7 +318,7 @@ async fn of_two_roots_that_owners_signed_the_one_that_enough_replicas_serve_is_f
 
 #[tokio::test]
 async fn one_replica_alone_moves_nothing_and_stale_heads_take_the_plan_back() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let mut cluster = Cluster::start().await;
     let target = Target::obedient(slots(3));
     let plan = plan_of_today();
@@ -339,30 +347,30 @@ async fn one_replica_alone_moves_nothing_and_stale_heads_take_the_plan_back() {
     assert_eq!(target.state(), slots(6));
     agent.stop().await;
     let first = Attempt::FIRST;
-    let changes = target.changes.lock().expect("no test panics while it holds this");
+    let changes = target.changes.lock().expect("the lock is not poisoned");
     assert_eq!(*changes, [(Aim::Desired, first), (Aim::Rollback, first), (Aim::Desired, first.next())]);
 }
 
 #[tokio::test]
 async fn a_target_that_somebody_else_moves_is_left_there_and_told() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let mut cluster = Cluster::start().await;
     let target = Target::obedient(slots(3));
     // The target is read once per `stale_after`. That is short here, so the plan must not roll back on stale
     // heads.
     let plan = Plan { on_stale: OnStale::Hold, ..plan_of_today() };
     let mut heads = (8..).map(|number| head_of_today(number, Mode::Act, &plan));
-    cluster.publish(&plan, &heads.next().expect("there is always another"));
+    cluster.publish(&plan, &heads.next().expect("the iterator is infinite"));
     let agent = start(settings(&cluster.addresses, folder.path(), Millis::from_secs(1)), &target);
     let mut receipt = async |counter| loop {
         tokio::select! {
             receipt = cluster.newest_receipt(counter) => break receipt,
             () = tokio::time::sleep(Duration::from_millis(200)) => {}
         }
-        cluster.publish_head(&heads.next().expect("there is always another"));
+        cluster.publish_head(&heads.next().expect("the iterator is infinite"));
     };
     assert_eq!(receipt(1).await.outcome, Outcome::Applied {});
-    *target.state.lock().expect("no test panics while it holds this") = slots(9);
+    *target.state.lock().expect("the lock is not poisoned") = slots(9);
     let receipt = receipt(2).await;
     assert_eq!(receipt.outcome, Outcome::Reverted {});
     assert_eq!((receipt.before, receipt.after), (slots(6), slots(9)));
@@ -372,7 +380,7 @@ async fn a_target_that_somebody_else_moves_is_left_there_and_told() {
 
 #[tokio::test]
 async fn a_target_that_lands_elsewhere_is_put_back_by_the_certified_rollback() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let mut cluster = Cluster::start().await;
     let target = Target::new(slots(3), |wanted, aim| match aim {
         Aim::Desired => Some(slots(5)),
@@ -392,7 +400,7 @@ async fn a_target_that_refuses_and_one_that_cannot_be_put_back_are_told_as_they_
     let stubborn = Target::new(slots(3), |_, _| None);
     let broken = Target::new(slots(3), |_, _| Some(slots(5)));
     for (target, after) in [(stubborn, slots(3)), (broken, slots(5))] {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let mut cluster = Cluster::start().await;
         let plan = plan_of_today();
         cluster.publish(&plan, &head_of_today(8, Mode::Act, &plan));
@@ -412,7 +420,7 @@ async fn an_agent_that_was_killed_while_applying_settles_by_reading_the_target()
         (slots(4), Outcome::Refused { why: Refusal::Precondition }, slots(4)),
     ];
     for (found, outcome, after) in cases {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let mut cluster = Cluster::start().await;
         let plan = plan_of_today();
         {
@@ -420,7 +428,7 @@ async fn an_agent_that_was_killed_while_applying_settles_by_reading_the_target()
             let (file, mut state) =
                 StateFile::open(&state_folder, &verified_root(), &target()).expect("it is new");
             state.begin(certified_plan(&plan), slots(3), Aim::Desired);
-            file.save(&state).expect("the folder is writable");
+            file.save(&state).expect("the directory is writable");
         }
         let target = Target::obedient(found);
         let agent = start(settings(&cluster.addresses, folder.path(), CALM), &target);
@@ -434,7 +442,7 @@ async fn an_agent_that_was_killed_while_applying_settles_by_reading_the_target()
 
 #[tokio::test]
 async fn two_plans_under_one_number_stop_the_agent_until_a_person_clears_it() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let mut cluster = Cluster::start().await;
     let target = Target::obedient(slots(3));
     let plan = plan_of_today();
@@ -454,7 +462,7 @@ async fn two_plans_under_one_number_stop_the_agent_until_a_person_clears_it() {
     assert_eq!((receipt.before, receipt.after), (slots(6), slots(6)), "the target is left as it is");
     for (number, envelope) in [(1, &proof.kept), (2, &proof.other)] {
         let name = format!("contradiction-{}-{number}.json", proof.digest());
-        let kept = std::fs::read(folder.path().join("state").join(name)).expect("it was kept");
+        let kept = std::fs::read(folder.path().join("state").join(name)).expect("the file was saved");
         assert_eq!(kept, envelope.to_json());
     }
 
@@ -469,7 +477,7 @@ async fn two_plans_under_one_number_stop_the_agent_until_a_person_clears_it() {
         let opened = StateFile::open(&folder.path().join("state"), &verified_root(), &self::target());
         let (file, mut state) = opened.expect("the agent has ended");
         assert!(state.clear(proof.digest()));
-        file.save(&state).expect("the folder is writable");
+        file.save(&state).expect("the directory is writable");
     }
     let agent = start(settings(&cluster.addresses, folder.path(), CALM), &target);
     let receipt = cluster.newest_receipt(3).await;
@@ -481,7 +489,7 @@ async fn two_plans_under_one_number_stop_the_agent_until_a_person_clears_it() {
 
 #[tokio::test]
 async fn two_heads_under_one_number_stop_the_agent_whoever_serves_them() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let (one, other) = (Cluster::start().await, Cluster::start().await);
     let plan = plan_of_today();
     let (acting, holding) = (head_of_today(8, Mode::Act, &plan), head_of_today(8, Mode::Hold, &plan));
@@ -495,7 +503,7 @@ async fn two_heads_under_one_number_stop_the_agent_whoever_serves_them() {
     while !matches!(events.recv().await, Some(Event::Equivocation { .. })) {}
     let ended = task.await.expect("it does not panic");
     assert!(matches!(ended, Err(AgentError::Equivocation { .. })), "{ended:?}");
-    assert_eq!(target.state(), slots(3), "no plan was taken up, and none is");
+    assert_eq!(target.state(), slots(3), "no plan was applied");
     let opened = StateFile::open(&folder.path().join("state"), &verified_root(), &self::target());
     let (_file, state) = opened.expect("the agent has ended");
     let kept = state.equivocation().expect("it is durable");
@@ -512,7 +520,7 @@ async fn a_clock_a_day_off_keeps_what_is_applied_applies_nothing_new_says_so_and
     // Only the skew matters, so shift the quorum's clock instead of the machine's.
     let shifts: [fn(UnixMillis) -> UnixMillis; 2] = [|now| now.plus(DAY), |now| now.minus(DAY)];
     for shift in shifts {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let mut cluster = Cluster::start().await;
         let target = Target::obedient(slots(3));
         let plan = plan_of_today();
@@ -535,7 +543,7 @@ async fn a_clock_a_day_off_keeps_what_is_applied_applies_nothing_new_says_so_and
             matches!(event, Event::Idle { why } if why.starts_with("this machine's clock is ")).then_some(())
         };
         agent.wait_for(clock_fault).await;
-        assert_eq!(target.state(), slots(6), "what is applied stays, and nothing new comes");
+        assert_eq!(target.state(), slots(6), "the applied plan stays in effect, and no new plan is applied");
 
         let now = wall_clock();
         let last = Plan { seq: CycleNumber::new(39), issued_at: now, not_before: now, ..next };
@@ -550,7 +558,7 @@ async fn a_clock_a_day_off_keeps_what_is_applied_applies_nothing_new_says_so_and
 
 #[tokio::test]
 async fn a_plan_that_holds_stays_in_force_while_heads_are_stale_and_after() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let mut cluster = Cluster::start().await;
     let target = Target::obedient(slots(3));
     let plan = Plan { on_stale: OnStale::Hold, ..plan_of_today() };
@@ -570,7 +578,7 @@ async fn a_plan_that_holds_stays_in_force_while_heads_are_stale_and_after() {
 
 #[tokio::test]
 async fn a_stopped_target_is_left_as_it_is_by_an_agent_that_is_cut_off() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let mut cluster = Cluster::start().await;
     let target = Target::obedient(slots(3));
     let plan = plan_of_today();
@@ -585,7 +593,7 @@ async fn a_stopped_target_is_left_as_it_is_by_an_agent_that_is_cut_off() {
         let opened = StateFile::open(&folder.path().join("state"), &verified_root(), &self::target());
         let (file, mut state) = opened.expect("the agent has ended");
         assert!(state.raise_head(&certified_head(&head_of_today(9, Mode::Hold, &plan))));
-        file.save(&state).expect("the folder is writable");
+        file.save(&state).expect("the directory is writable");
     }
     let mut agent = start(settings(&cluster.addresses, folder.path(), Millis::from_secs(1)), &target);
     let on_hold = |event: &Event| {
@@ -599,7 +607,7 @@ async fn a_stopped_target_is_left_as_it_is_by_an_agent_that_is_cut_off() {
 
 #[tokio::test]
 async fn receipts_that_an_older_key_signed_reach_the_quorum_under_the_agents_new_key() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let mut cluster = Cluster::start().await;
     let (target, plan) = (Target::obedient(slots(3)), plan_of_today());
     let older = Plan { seq: CycleNumber::new(36), ..plan.clone() };
@@ -612,7 +620,7 @@ async fn receipts_that_an_older_key_signed_reach_the_quorum_under_the_agents_new
         let progress = Progress::Done { outcome: Outcome::Noop {} };
         let unbound = SecretKey::from_seed(&[77; 32]);
         state.conclude(certified_plan(&older), progress, account, &unbound);
-        file.save(&state).expect("the folder is writable");
+        file.save(&state).expect("the directory is writable");
     }
     cluster.publish(&plan, &head_of_today(8, Mode::Act, &plan));
     let mut agent = start(settings(&cluster.addresses, folder.path(), CALM), &target);
@@ -625,7 +633,7 @@ async fn receipts_that_an_older_key_signed_reach_the_quorum_under_the_agents_new
 
 #[tokio::test]
 async fn an_agent_that_is_cut_off_never_undoes_what_came_later() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let mut cluster = Cluster::start().await;
     let target = Target::obedient(slots(3));
     let plan = plan_of_today();
@@ -635,7 +643,7 @@ async fn an_agent_that_is_cut_off_never_undoes_what_came_later() {
     agent.stop().await;
 
     // Meanwhile another agent, which can reach the quorum, has applied a newer plan.
-    *target.state.lock().expect("no test panics while it holds this") = slots(9);
+    *target.state.lock().expect("the lock is not poisoned") = slots(9);
     cluster.publish_head(&Head { time: wall_clock().minus(CALM), ..head_of_today(9, Mode::Act, &plan) });
     let agent = start(settings(&cluster.addresses, folder.path(), Millis::from_secs(1)), &target);
     let receipt = cluster.newest_receipt(2).await;

@@ -58,7 +58,8 @@ impl<A: Actuator> Worker<A> {
                     return Ok(Permission::Act);
                 }
                 let error = format!(
-                    "it now belongs to {}; to accept that, delete `owners` in the state directory and restart",
+                    "the target now belongs to {}; to accept the new owner, delete `owners` in the \
+                     state directory and restart the agent",
                     entry.owner
                 );
                 if self.told.trouble.replace(error.clone()).as_ref() != Some(&error) {

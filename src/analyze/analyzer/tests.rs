@@ -114,7 +114,7 @@ fn findings(condition: Condition, steps: &[(Finality, Reading)]) -> Vec<Option<(
     for (index, (finality, reading)) in (100..).zip(steps) {
         let found = analyzer.advance(&closed(index, *finality, vec![*reading]), agreed(index));
         let about_policy: Vec<&Finding> = found.iter().filter(|finding| finding.policy.is_some()).collect();
-        assert!(about_policy.len() <= 1, "one policy finds one thing a window");
+        assert!(about_policy.len() <= 1, "a policy has at most one finding per window");
         assert_eq!(found.len() - about_policy.len(), usize::from(*finality == Finality::Unconfirmed));
         seen.push(about_policy.first().map(|finding| (finding.symptom, finding.since)));
     }
@@ -147,7 +147,7 @@ fn finds(rows: Vec<Row>) {
 fn a_threshold_enters_lasts_and_leaves() {
     finds(vec![
         (
-            "at the threshold it begins, between the bounds it lasts, at `leave` it ends",
+            "the symptom starts at `enter`, stays active between the bounds and ends at `leave`",
             threshold(Side::Above, 20, 5, 0),
             [19, 20, 6, 5, 19, 21].map(exactly).to_vec(),
             vec![
@@ -166,7 +166,7 @@ fn a_threshold_enters_lasts_and_leaves() {
             vec![None, at(Symptom::Threshold, 101), at(Symptom::Threshold, 101), None, None],
         ),
         (
-            "without hysteresis a value at the threshold lasts",
+            "without hysteresis a value at the threshold keeps the symptom active",
             threshold(Side::Above, 20, 20, 0),
             [20, 20, 19].map(exactly).to_vec(),
             vec![at(Symptom::Threshold, 100), at(Symptom::Threshold, 100), None],
@@ -178,7 +178,7 @@ fn a_threshold_enters_lasts_and_leaves() {
             vec![None, None, at(Symptom::Threshold, 100), at(Symptom::Threshold, 100)],
         ),
         (
-            "a break starts the hold time anew",
+            "an interruption restarts the hold time",
             threshold(Side::Above, 20, 5, 20),
             [25, 25, 4, 25, 25, 25].map(exactly).to_vec(),
             vec![None, None, None, None, None, at(Symptom::Threshold, 103)],
@@ -190,7 +190,7 @@ fn a_threshold_enters_lasts_and_leaves() {
 fn an_interval_across_a_bound_is_disputed() {
     finds(vec![
         (
-            "an interval across the threshold is disputed, whichever way its median leans",
+            "an interval across the threshold is disputed regardless of its median",
             threshold(Side::Above, 20, 5, 0),
             vec![between(19, 19, 21), between(19, 20, 20), exactly(4)],
             vec![at(Symptom::Disputed, 100), at(Symptom::Disputed, 101), None],
@@ -231,19 +231,19 @@ fn a_threshold_needs_a_value_but_not_a_new_one() {
             vec![None, at(Symptom::Threshold, 100), None, None, at(Symptom::Threshold, 103)],
         ),
         (
-            "a held value repeats what was measured once, and shows it for as long as it holds",
+            "a held value is not a new measurement, but keeps the symptom active",
             threshold(Side::Above, 20, 5, 10),
             vec![exactly(25), held(25, 100), held(25, 100), exactly(25), held(25, 103)],
             vec![None, None, None, at(Symptom::Threshold, 100), at(Symptom::Threshold, 100)],
         ),
         (
-            "one odd reading shows nothing, however long it holds",
+            "a single outlying reading gives no finding, however long it is held",
             threshold(Side::Below, 5, 20, 10),
             vec![exactly(500), exactly(0), held(0, 101), held(0, 101), exactly(500)],
             vec![None; 5],
         ),
         (
-            "a series that was never seen shows nothing",
+            "a series that was never seen gives no finding",
             threshold(Side::Below, 5, 20, 0),
             vec![silent(None, 0)],
             vec![None],
@@ -299,9 +299,17 @@ fn silence_is_absence_after_the_allowed_number_of_learned_intervals() {
     // Each row has the last window with samples, the learned interval, and the expected finding in window 100.
     let rows = [
         ("one empty window of 10 s is shorter than 1.5 intervals", silent(Some(99), 10_000), None),
-        ("two are longer", silent(Some(98), 10_000), Some((Symptom::Absence, since(98)))),
-        ("a minute's series may be silent for 80 s", silent(Some(92), 60_000), None),
-        ("and not for 90 s", silent(Some(91), 60_000), Some((Symptom::Absence, since(91)))),
+        (
+            "two empty windows are longer than 1.5 intervals",
+            silent(Some(98), 10_000),
+            Some((Symptom::Absence, since(98))),
+        ),
+        ("a series with a 60 s interval may be silent for 80 s", silent(Some(92), 60_000), None),
+        (
+            "a series with a 60 s interval is absent after 90 s",
+            silent(Some(91), 60_000),
+            Some((Symptom::Absence, since(91))),
+        ),
         ("a series that was never seen is not absent", silent(None, 10_000), None),
         ("without a learned interval nothing is absent", silent(Some(1), 0), None),
         ("a held value is not absent", Reading::Held { value: interval(1, 1, 1), since: since(98) }, None),
@@ -318,12 +326,12 @@ fn an_absence_lasts_since_the_same_time_until_a_value_comes() {
     let since = Some(WindowIndex::new(98).close(WINDOW));
     let steps = [
         ("two windows are long enough", Finality::Confirmed, silent(Some(98), 10_000), since),
-        ("nobody knows", Finality::Confirmed, Reading::Unknown, None),
-        ("some say so", Finality::Unconfirmed, silent(Some(99), 10_000), since),
-        ("it may have recovered unseen", Finality::Confirmed, silent(Some(102), 10_000), None),
-        ("it is the same absence", Finality::Confirmed, silent(Some(102), 10_000), since),
-        ("a value", Finality::Confirmed, exactly(1), None),
-        ("it was there just now", Finality::Confirmed, silent(Some(105), 10_000), None),
+        ("the reading is unknown", Finality::Confirmed, Reading::Unknown, None),
+        ("the window is unconfirmed", Finality::Unconfirmed, silent(Some(99), 10_000), since),
+        ("the series may have recovered unobserved", Finality::Confirmed, silent(Some(102), 10_000), None),
+        ("the same absence is confirmed again", Finality::Confirmed, silent(Some(102), 10_000), since),
+        ("a value ends the absence", Finality::Confirmed, exactly(1), None),
+        ("the new silence is still short", Finality::Confirmed, silent(Some(105), 10_000), None),
     ];
     for ((what, finality, reading, expected), index) in steps.into_iter().zip(100..) {
         let found = analyzer.advance(&closed(index, finality, vec![reading]), agreed(index));
@@ -351,12 +359,12 @@ fn the_newest_new_events_are_remembered_and_nothing_else_is() {
     let steps = [
         ("nothing yet", Finality::Confirmed, exactly(0), None),
         ("events", Finality::Confirmed, exactly(3), Some(101)),
-        ("no more of them", Finality::Confirmed, exactly(0), Some(101)),
-        ("newer ones", Finality::Confirmed, exactly(2), Some(103)),
-        ("the same, repeated", Finality::Confirmed, held, Some(103)),
-        ("perhaps some", Finality::Confirmed, between(0, 1, 1), Some(103)),
-        ("unconfirmed ones", unconfirmed, exactly(5), Some(103)),
-        ("nobody knows", Finality::Confirmed, Reading::Unknown, Some(103)),
+        ("no further events", Finality::Confirmed, exactly(0), Some(101)),
+        ("newer events", Finality::Confirmed, exactly(2), Some(103)),
+        ("a held value", Finality::Confirmed, held, Some(103)),
+        ("a disputed count", Finality::Confirmed, between(0, 1, 1), Some(103)),
+        ("events in an unconfirmed window", unconfirmed, exactly(5), Some(103)),
+        ("an unknown reading", Finality::Confirmed, Reading::Unknown, Some(103)),
         ("silence", Finality::Confirmed, silent(Some(103), 10_000), Some(103)),
     ];
     for ((what, finality, reading, expected), index) in steps.into_iter().zip(100..) {
@@ -380,9 +388,9 @@ fn the_state_survives_its_encoding() {
     let window = closed(100, Finality::Confirmed, vec![exactly(25), exactly(1)]);
     let before = Digest::of_value(&analyzer);
     let _ = analyzer.advance(&window, agreed(100));
-    assert_ne!(before, Digest::of_value(&analyzer), "a symptom that has begun is part of the state");
+    assert_ne!(before, Digest::of_value(&analyzer), "a pending symptom is part of the state");
     let bytes = borsh::to_vec(&analyzer).expect("writing to memory does not fail");
-    assert_eq!(borsh::from_slice::<Analyzer>(&bytes).expect("own bytes"), analyzer);
+    assert_eq!(borsh::from_slice::<Analyzer>(&bytes).expect("the encoded state decodes"), analyzer);
 }
 
 fn any_reading() -> impl Strategy<Value = Reading> {
@@ -514,12 +522,12 @@ fn a_source_that_does_not_add_up_is_found_by_its_checks_name_and_nothing_is_lear
         let found: Vec<&Finding> =
             found.iter().filter(|found| found.policy.as_deref() == Some("p0")).collect();
         assert_eq!(found.first().map(|found| found.symptom), expected, "{index}");
-        assert!(analyzer.fits(&genesis), "what it remembers is of its genesis");
+        assert!(analyzer.fits(&genesis), "the state matches the genesis");
     }
     assert_eq!(analyzer.advance(&window(106, yes, 4, 7), agreed(106)).len(), 1);
     drop(analyzer.pass_gap(WindowIndex::new(107), agreed(107)));
     assert_eq!(analyzer.advance(&window(108, yes, 0, 7), agreed(108)), []);
-    assert_eq!(analyzer.remembered().count(), 0, "it is not an event");
-    let bytes = borsh::to_vec(&analyzer).expect("memory takes all");
+    assert_eq!(analyzer.remembered().count(), 0, "an imbalance is not remembered as an event");
+    let bytes = borsh::to_vec(&analyzer).expect("writing to memory does not fail");
     assert_eq!(borsh::from_slice::<Analyzer>(&bytes).ok(), Some(analyzer));
 }

@@ -59,14 +59,14 @@ fn begun(model: &Model) -> Capacity {
     assert_eq!(
         wanted(&mut capacity, 0, exactly(20), side),
         None,
-        "nobody knows over which time these arrived"
+        "the period over which the first jobs arrived is unknown"
     );
     capacity
 }
 
 fn wanted(capacity: &mut Capacity, window: u64, arrivals: Reading, side: Side) -> Option<[i64; 3]> {
     let sighting = capacity.look(moment(window), arrivals, side)?;
-    let interval = sighting.observed.expect("it always says what it saw");
+    let interval = sighting.observed.expect("a capacity finding always has an observed value");
     Some([interval.low, interval.median, interval.high].map(|slots| slots.to_i64().expect("whole slots")))
 }
 
@@ -98,7 +98,11 @@ fn a_partial_count_can_ask_for_more_slots_but_never_for_fewer() {
     assert_eq!(low, 6);
     assert!(high >= 1_000, "any number of jobs may be missing: {high}");
     let later = (2..6).map(|window| wanted(&mut capacity, window, exactly(10), side(exactly(0))));
-    assert_eq!(later.last(), Some(Some([6, 6, 6])), "the open end is not learned");
+    assert_eq!(
+        later.last(),
+        Some(Some([6, 6, 6])),
+        "the missing upper bound does not affect the learned state"
+    );
 }
 
 #[test]
@@ -149,17 +153,17 @@ fn a_forecast_raises_and_never_lowers() {
     for (window, arrivals) in (1..).zip([10, 20, 30]) {
         wanted(&mut capacity, window, exactly(arrivals), side(exactly(0)));
     }
-    let rising = wanted(&mut capacity, 4, exactly(40), side(exactly(0))).expect("all is known");
-    assert!(rising[0] > 24, "four a second ask for 24, and more come in a minute: {rising:?}");
-    assert_eq!(rising[0], rising[1], "it is one forecast for all");
-    let leap = wanted(&mut capacity, 5, exactly(400), side(exactly(0))).expect("all is known");
-    assert_eq!(leap[0], 480, "forty a second ask for 240, and no forecast for more than twice as many");
+    let rising = wanted(&mut capacity, 4, exactly(40), side(exactly(0))).expect("all inputs are known");
+    assert!(rising[0] > 24, "four jobs per second need 24 slots, and the forecast adds more: {rising:?}");
+    assert_eq!(rising[0], rising[1], "the same forecast applies to all bounds");
+    let leap = wanted(&mut capacity, 5, exactly(400), side(exactly(0))).expect("all inputs are known");
+    assert_eq!(leap[0], 480, "forty jobs per second need 240 slots, and the forecast at most doubles that");
     let mut falling = begun(&model());
     for (window, arrivals) in (1..).zip([40, 30, 20]) {
         wanted(&mut falling, window, exactly(arrivals), side(exactly(0)));
     }
-    let now = wanted(&mut falling, 4, exactly(10), side(exactly(0))).expect("all is known");
-    assert_eq!(now[..2], [6, 6], "one a second asks for six, however fast it fell");
+    let now = wanted(&mut falling, 4, exactly(10), side(exactly(0))).expect("all inputs are known");
+    assert_eq!(now[..2], [6, 6], "one job per second needs six slots, however fast the rate fell");
 }
 
 #[test]
@@ -185,12 +189,12 @@ fn while_nobody_knows_how_long_a_job_takes_waiting_ones_ask_for_a_slot_and_for_n
     };
     let unknown = |backlog| Side { work: silent, completions: silent, backlog };
     for (what, arrivals, backlog, expected) in [
-        ("jobs come and wait", exactly(20), exactly(50), some),
-        ("they wait since before the engine was started", never, exactly(50), some),
-        ("none waits", exactly(20), exactly(0), None),
-        ("by some reports none waits", exactly(20), between(0, 50, 50), None),
-        ("nobody knows whether they wait", exactly(20), Reading::Unknown, None),
-        ("the arrivals have ended: that is for a fallback", silent, exactly(50), None),
+        ("jobs arrive and wait", exactly(20), exactly(50), some),
+        ("jobs have been waiting since before the engine started", never, exactly(50), some),
+        ("no job is waiting", exactly(20), exactly(0), None),
+        ("some reports show no waiting job", exactly(20), between(0, 50, 50), None),
+        ("the backlog is unknown", exactly(20), Reading::Unknown, None),
+        ("the arrivals series went silent, which a fallback handles", silent, exactly(50), None),
         ("between two exports", held, exactly(50), None),
     ] {
         assert_eq!(wanted(&mut Capacity::new(&model()), 1, arrivals, unknown(backlog)), expected, "{what}");
@@ -204,9 +208,9 @@ fn while_nobody_knows_how_long_a_job_takes_waiting_ones_ask_for_a_slot_and_for_n
 fn what_is_left_of_a_smoothed_rate_costs_no_slot_for_long() {
     let slow = Model { smooth: Millis::from_secs(100), ..model() };
     let mut capacity = begun(&slow);
-    wanted(&mut capacity, 1, exactly(20), side(exactly(0))).expect("all is known");
+    wanted(&mut capacity, 1, exactly(20), side(exactly(0))).expect("all inputs are known");
     for window in 2..=21 {
-        let left = wanted(&mut capacity, window, exactly(0), side(exactly(0))).expect("all is known");
+        let left = wanted(&mut capacity, window, exactly(0), side(exactly(0))).expect("all inputs are known");
         assert!(left[0] > 0, "{left:?} in window {window}");
     }
     assert_eq!(
@@ -272,7 +276,7 @@ fn the_largest_readings_overflow_nothing() {
     let huge = Reading::Fresh(Interval { low: Quantity::ZERO, median: largest, high: largest });
     let side = Side { work: huge, completions: exactly(1), backlog: huge };
     for window in 1..100 {
-        let seen = wanted(&mut capacity, window, huge, side).expect("all is known");
+        let seen = wanted(&mut capacity, window, huge, side).expect("all inputs are known");
         assert_eq!(seen[1..], [1_000_000, 1_000_000]);
     }
 }
@@ -285,11 +289,12 @@ fn one_long_job_asks_for_one_slot_more_and_a_quiet_night_makes_nobody_forget_how
         completions: exactly(done),
         backlog: exactly(depth),
     };
-    wanted(&mut capacity, 1, exactly(1), side(1, 1, 0)).expect("all is known");
+    wanted(&mut capacity, 1, exactly(1), side(1, 1, 0)).expect("all inputs are known");
     for window in 2..3_000 {
-        wanted(&mut capacity, window, exactly(0), side(0, 0, 0)).expect("all is known");
+        wanted(&mut capacity, window, exactly(0), side(0, 0, 0)).expect("all inputs are known");
     }
-    let [least, ..] = wanted(&mut capacity, 3_000, exactly(1), side(0, 0, 1)).expect("nobody has forgotten");
+    let [least, ..] =
+        wanted(&mut capacity, 3_000, exactly(1), side(0, 0, 1)).expect("the job duration is still known");
     // The job fills one slot for an hour, which is two slots at 50% utilization. It also counts as backlog.
     assert!((3..=4).contains(&least), "{least}");
 }

@@ -89,9 +89,11 @@ fn found(windows: &[Merged]) -> Vec<Option<(Symptom, u64, Interval)>> {
     let steps = (100..).zip(windows);
     let look = |(index, merged): (u64, &Merged)| {
         let sighting = detector.look(moment(index), merged)?;
-        let since = (100..=index).find(|index| agreed(*index) == sighting.since).expect("it is one of them");
+        let since = (100..=index)
+            .find(|index| agreed(*index) == sighting.since)
+            .expect("`since` is the agreed time of an earlier window");
         assert_eq!(sighting.against, number(5));
-        Some((sighting.symptom, since, sighting.observed.expect("it says what is missing")))
+        Some((sighting.symptom, since, sighting.observed.expect("the finding includes the shortfall")))
     };
     steps.map(look).collect()
 }
@@ -107,41 +109,41 @@ fn what_does_not_add_up_is_found_in_each_window_in_which_it_lasts() {
     two_queues.insert(key("arrivals", 1), BTreeMap::from([(Statistic::Increase, exactly(70))]));
     let leak = |stock| all(10, 0, stock);
     let table = [
-        ("books that balance", vec![all(9, 0, 7), all(5, 2, 10), all(0, 10, 0)], vec![None, None, None]),
+        ("balanced flows", vec![all(9, 0, 7), all(5, 2, 10), all(0, 10, 0)], vec![None, None, None]),
         (
-            "ANA-B4 flows of the first window lie before the span",
+            "ANA-B4 flows of the first window are before the period",
             vec![all(900, 0, 7), all(0, 0, 7)],
             vec![None, None],
         ),
         ("within the tolerance", vec![all(0, 0, 7), all(5, 0, 7), all(0, 0, 7)], vec![None, None, None]),
         (
-            "ANA-B5 more came than is there",
+            "ANA-B5 the stock grew by less than the inflow",
             vec![all(0, 0, 7), all(6, 0, 7), all(0, 0, 7), all(0, 6, 7)],
             vec![None, missing(threshold, 101, 6, 6), missing(threshold, 101, 6, 6), None],
         ),
         (
-            "ANA-B5 more is there than came",
+            "ANA-B5 the stock grew by more than the inflow",
             vec![all(0, 0, 7), all(0, 0, 40)],
             vec![None, missing(threshold, 101, -33, -33)],
         ),
         (
-            "small losses add up, and leave with the span",
+            "small losses add up, then age out of the period",
             [0, 8, 16, 24, 34, 44, 54, 64, 74, 84].map(leak).to_vec(),
             [vec![None; 3], vec![missing(threshold, 103, 6, 6); 4], vec![None; 3]].concat(),
         ),
         (
-            "ANA-B5 only for some points",
+            "ANA-B5 only some points exceed the tolerance",
             vec![all(0, 0, 7), wide, all(0, 0, 17)],
             vec![None, missing(disputed, 101, 0, 10), missing(disputed, 101, 0, 10)],
         ),
         (
-            "ANA-B2 windows without samples say nothing and interrupt nothing",
+            "ANA-B2 windows without samples are skipped and do not reset the detector",
             vec![all(0, 0, 7), none.clone(), all(9, 0, 7), none, all(0, 0, 7)],
             vec![None, None, missing(threshold, 102, 9, 9), None, missing(threshold, 102, 9, 9)],
         ),
         ("ANA-B3 a term is missing", vec![all(0, 0, 7), no_stock, all(0, 0, 7)], vec![None, None, None]),
         (
-            "ANA-B3 a series came",
+            "ANA-B3 a new series appeared",
             vec![all(0, 0, 7), two_queues.clone(), two_queues],
             vec![None, None, missing(threshold, 102, 75, 75)],
         ),

@@ -47,7 +47,7 @@ fn genesis(policies: Vec<Policy>) -> Genesis {
         policies,
         instances: Default::default(),
     };
-    genesis.check().expect("the policies are sound");
+    genesis.check().expect("the policies are valid");
     genesis
 }
 
@@ -128,7 +128,7 @@ impl Seen {
     }
 
     fn bytes(&self) -> Vec<u8> {
-        borsh::to_vec(&self.analyzer).expect("no number is none")
+        borsh::to_vec(&self.analyzer).expect("the state contains no NaN")
     }
 }
 
@@ -140,20 +140,23 @@ fn a_detector_says_what_keeps_it_from_finding_anything() {
         hindered.join(", ")
     };
     let mut seen = Seen::of(Detection::Novelty, 0);
-    assert_eq!(why(&seen), "", "its series is not there");
+    assert_eq!(why(&seen), "", "the series has no samples yet");
     for _ in 0..40 {
         assert_eq!(seen.symptom(exactly(5_000)), None);
     }
-    assert_eq!(why(&seen), "p: it has learned from 40 of 170 samples");
+    assert_eq!(why(&seen), "p: the detector is warming up (40 of 170 samples)");
     for _ in 40..170 {
         assert_eq!(seen.symptom(exactly(5_000)), None);
     }
-    assert_eq!(why(&seen), "p: its series never changed, so nothing tells what is usual");
+    assert_eq!(
+        why(&seen),
+        "p: the series has never changed, so the detector cannot learn its normal variation"
+    );
     let _ = seen.symptom(exactly(5_001));
     assert_eq!(why(&seen), "");
     let mut seen = Seen::of(Detection::Frozen, 0);
     assert_eq!(seen.symptom(exactly(1)).or(seen.symptom(exactly(2))), None);
-    assert_eq!(why(&seen), "p: it has learned from 1 of 20 samples");
+    assert_eq!(why(&seen), "p: the detector is warming up (1 of 20 samples)");
     assert_eq!(why(&Seen::of(Detection::Outlier, 0).learn()), "");
 }
 
@@ -171,19 +174,19 @@ fn a_value_unlike_all_others_is_found_with_what_it_is_held_against_for_as_long_a
         (Detection::Holt, Symptom::Outlier, 45_000..55_000),
     ] {
         let mut seen = Seen::of(detection, 0).learn();
-        let finding = seen.look(exactly(200_000), Reading::Unknown).expect("it is far off");
+        let finding = seen.look(exactly(200_000), Reading::Unknown).expect("the value is far from normal");
         let (observed, since) = (finding.observed.expect("a value"), closing(&seen));
         assert_eq!((finding.symptom, observed.low, observed.high), (symptom, milli(200_000), milli(200_000)));
         assert_eq!(finding.since, since);
-        let expected = finding.against.expect("something was expected");
+        let expected = finding.against.expect("the finding has an expected value");
         assert!((milli(against.start)..milli(against.end)).contains(&expected), "{symptom:?} {expected}");
 
         let learned = seen.bytes();
         let held = Reading::Held { value: observed, since };
         assert_eq!(seen.look(held, Reading::Unknown).map(|finding| finding.since), Some(since));
         let silent = Reading::NoSamples { since: Some(since), learned_interval_ms: 10_000 };
-        assert_eq!(seen.symptom(held), Some(symptom), "a value that holds is not a second finding");
-        assert_eq!(seen.bytes(), learned, "and teaches nothing");
+        assert_eq!(seen.symptom(held), Some(symptom), "a held value keeps the same finding");
+        assert_eq!(seen.bytes(), learned, "a held value does not change the state");
         assert_eq!(seen.symptom(silent), None, "{symptom:?}");
     }
 }
@@ -193,7 +196,7 @@ fn a_level_that_has_moved_is_found_with_the_window_in_which_it_did() {
     let mut seen = Seen::of(Detection::LevelShift, 0).learn();
     let moved = WindowIndex::new(seen.next).close(WINDOW);
     let found = (0..100).find_map(|window| seen.look(exactly(usual(window) + 40_000), Reading::Unknown));
-    let found = found.expect("it stays there");
+    let found = found.expect("the shifted level persists");
     assert_eq!((found.symptom, found.since), (Symptom::LevelShift, moved));
     assert!(found.against.is_some_and(|level| (milli(48_000)..milli(52_000)).contains(&level)), "{found:?}");
 }
@@ -201,10 +204,14 @@ fn a_level_that_has_moved_is_found_with_the_window_in_which_it_did() {
 #[test]
 fn reports_that_disagree_about_what_is_unusual_are_disputed() {
     let rows = [
-        ("all that may be true is far above", between(150_000, 200_000, 250_000), None),
-        ("the lower end is usual", between(50_000, 200_000, 250_000), Some(Symptom::Disputed)),
-        ("only the upper end is not", between(50_000, 50_000, 250_000), Some(Symptom::Disputed)),
-        ("usual values lie between", between(-100_000, 200_000, 200_000), Some(Symptom::Disputed)),
+        ("the whole interval is far above normal", between(150_000, 200_000, 250_000), None),
+        ("the lower bound is normal", between(50_000, 200_000, 250_000), Some(Symptom::Disputed)),
+        ("only the upper bound is anomalous", between(50_000, 50_000, 250_000), Some(Symptom::Disputed)),
+        (
+            "normal values lie between the bounds",
+            between(-100_000, 200_000, 200_000),
+            Some(Symptom::Disputed),
+        ),
     ];
     for (detection, symptom) in [(Detection::Novelty, Symptom::Novelty), (Detection::Range, Symptom::Outlier)]
     {
@@ -239,7 +246,7 @@ fn an_error_budget_is_burnt_by_the_errors_of_all_and_not_by_few_of_few() {
         assert_eq!(seen.look(exactly(100), exactly(1_000_000)), None);
     }
     let found = (0..360).find_map(|_| seen.look(exactly(50_000), exactly(1_000_000)));
-    let found = found.expect("fifty times the budget");
+    let found = found.expect("the error rate is fifty times the budget");
     assert_eq!((found.symptom, found.against), (Symptom::BurnRate, Some(milli(14_400))));
     assert_eq!(found.since, closing(&seen));
     // If reports disagree about the counts, the error rate may be within the budget.
@@ -298,7 +305,7 @@ fn a_limit_is_found_before_it_is_reached() {
     let mut seen = Seen::of(limit, 0);
     // The value rises by one per window and reaches the limit after 1,000 windows.
     let found = (0..1000).find_map(|value| seen.look(exactly(value * 1000), Reading::Unknown));
-    let found = found.expect("it rises");
+    let found = found.expect("the value rises towards the limit");
     assert_eq!((found.symptom, found.against), (Symptom::Limit, Some(milli(600_000))));
     let seconds = found.observed.expect("a time").median;
     assert!((milli(590_000)..=milli(600_000)).contains(&seconds), "{seconds}");
@@ -319,8 +326,12 @@ fn a_queue_is_stalled_while_work_waits_and_nothing_is_completed_for_long_enough(
         (1..=60).find_map(|windows| seen.look(exactly(0), backlog).map(|finding| (windows, finding.symptom)))
     };
     assert_eq!(first(&mut after(0), waiting), Some((6, Symptom::Stall)));
-    assert_eq!(first(&mut after(120), waiting), Some((12, Symptom::Stall)), "`for` says how long at least");
-    assert_eq!(first(&mut after(0), empty), None, "nothing waits");
+    assert_eq!(
+        first(&mut after(120), waiting),
+        Some((12, Symptom::Stall)),
+        "`for` sets the minimum duration"
+    );
+    assert_eq!(first(&mut after(0), empty), None, "the backlog is empty");
     assert_eq!(first(&mut after(0), between(0, 4_000, 4_000)), Some((6, Symptom::Disputed)));
 
     let mut unseen = after(0);
@@ -330,7 +341,11 @@ fn a_queue_is_stalled_while_work_waits_and_nothing_is_completed_for_long_enough(
     let unconfirmed = unseen.window(Finality::Unconfirmed, vec![exactly(0), waiting]);
     assert!(unconfirmed.iter().all(|finding| finding.symptom == Symptom::Unconfirmed), "{unconfirmed:?}");
     let after_that = first(&mut unseen, waiting);
-    assert_eq!(after_that, Some((7, Symptom::Stall)), "it begins anew: something may have been completed");
+    assert_eq!(
+        after_that,
+        Some((7, Symptom::Stall)),
+        "the timer restarts, because a job may have completed in the unconfirmed window"
+    );
 }
 
 #[test]
@@ -339,10 +354,10 @@ fn a_level_that_usually_moves_is_found_when_it_stands_still() {
     let frozen = WindowIndex::new(seen.next).close(WINDOW);
     seen.symptom(exactly(50_001));
     let found = (1..100).find_map(|window| Some((window, seen.look(exactly(50_001), Reading::Unknown)?)));
-    let (window, finding) = found.expect("it stays there");
+    let (window, finding) = found.expect("the value stays frozen");
     assert_eq!((finding.symptom, finding.since), (Symptom::Stall, frozen));
-    assert_eq!(window, 3, "three times the usual span");
-    assert_eq!(seen.symptom(exactly(50_002)), None, "it moves again");
+    assert_eq!(window, 3, "three times the usual interval between changes");
+    assert_eq!(seen.symptom(exactly(50_002)), None, "the value changes again");
 }
 
 #[test]
@@ -367,7 +382,7 @@ fn a_kind_that_finds_too_much_is_withheld_and_no_other_kind_with_it() {
     for window in 0..360 {
         assert_eq!(show(usual(window)), BTreeMap::new());
     }
-    assert_eq!(show(900_000).get(&Symptom::Novelty), Some(&BUDGET), "an hour later there is room again");
+    assert_eq!(show(900_000).get(&Symptom::Novelty), Some(&BUDGET), "the budget has recovered after an hour");
 }
 
 #[test]
@@ -391,8 +406,8 @@ fn what_one_source_shows_uses_up_no_other_sources_budget_except_under_rules_1() 
         let found = seen.window(Finality::Confirmed, vec![exactly(50_000), exactly(200_000)]);
         let found: Vec<Symptom> = found.iter().map(|finding| finding.symptom).collect();
         assert_eq!(found, [expected], "{rules}");
-        let written = borsh::to_vec(&seen.analyzer).expect("in memory");
-        let read: Analyzer = borsh::from_slice(&written).expect("it was written");
+        let written = borsh::to_vec(&seen.analyzer).expect("writing to memory does not fail");
+        let read: Analyzer = borsh::from_slice(&written).expect("the encoded state decodes");
         assert!(read.fits(&genesis) && read == seen.analyzer, "{rules}");
     }
 }
@@ -439,8 +454,8 @@ fn a_state_is_restored_if_windows_could_have_led_to_it_and_else_refused() {
         }
         restored.bytes();
     }
-    assert!(taken > 100 && refused > 100, "{taken} taken, {refused} refused");
-    let restored: Analyzer = borsh::from_slice(&bytes).expect("it is as it was written");
+    assert!(taken > 100 && refused > 100, "{taken} accepted, {refused} rejected");
+    let restored: Analyzer = borsh::from_slice(&bytes).expect("the unmodified state decodes");
     assert!(restored.fits(&genesis));
     assert_eq!(restored, seen.analyzer);
 }

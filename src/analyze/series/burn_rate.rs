@@ -57,7 +57,7 @@ struct Slot {
 
 /// The error for an objective that is not strictly between 0 and 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("an objective is a share above 0 and below 1, such as 0.999")]
+#[error("an objective must be greater than 0 and less than 1, such as 0.999")]
 pub struct NoObjective;
 
 impl BurnRate {
@@ -166,5 +166,5 @@ impl Window {
 }
 
 fn place(slot: u64, places: u64) -> usize {
-    usize::try_from(slot % places).expect("there are thirteen places")
+    usize::try_from(slot % places).expect("the index is below 13")
 }

@@ -45,7 +45,8 @@ pub enum CleanSeries {
 
 impl CleanSeries {
     /// All kinds of anomaly-free series.
-    pub const ALL: [Self; Self::VARIANTS.len()] = *Self::VARIANTS.first_chunk().expect("as many");
+    pub const ALL: [Self; Self::VARIANTS.len()] =
+        *Self::VARIANTS.first_chunk().expect("the array has the length of `VARIANTS`");
 }
 
 /// An endless iterator over the samples of an anomaly-free series.
@@ -161,7 +162,7 @@ fn wave(place: u64) -> f64 {
     if half < 1.0 { 4.0 * half * (1.0 - half) } else { -4.0 * (half - 1.0) * (2.0 - half) }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "all are below 2^53")]
+#[expect(clippy::cast_precision_loss, reason = "all values are below 2^53")]
 const fn to_f64(number: u64) -> f64 {
     number as f64
 }

@@ -134,18 +134,23 @@ impl fmt::Display for Explanation {
                 let [value, mean, distance, usual] = [value, mean, distance, usual].map(Rounded);
                 write!(
                     f,
-                    "value {value} with mean {mean} is {distance} from the nearest earlier such pair; usual is {usual}"
+                    "value {value} with recent mean {mean} is at distance {distance} from the nearest \
+                     earlier value/mean pair; the usual distance is {usual}"
                 )
             }
             Seen::Surprise { value, predicted, usual } => {
                 let [value, predicted, usual] = [value, predicted, usual].map(Rounded);
-                write!(f, "value {value} where {predicted} was predicted; predictions err by {usual}")
+                write!(
+                    f,
+                    "value {value} where {predicted} was predicted; the usual prediction error is {usual}"
+                )
             }
             Seen::Outside { value, end, width } => {
                 let [value, end, width] = [value, end, width].map(Rounded);
                 write!(
                     f,
-                    "value {value} is past {end} which all earlier ones kept; their range is {width} wide"
+                    "value {value} is beyond the previous extreme of {end}; the range of earlier \
+                     values is {width} wide"
                 )
             }
             Seen::Shift { from, to } => {
@@ -153,13 +158,14 @@ impl fmt::Display for Explanation {
             }
             Seen::Burning { long, short, allowed, hours } => write!(
                 f,
-                "the budget burns {long:.1} times too fast over {hours:.1} h and {short:.1} times over its twelfth or less; {allowed:.1} is allowed"
+                "the error budget burn rate is {long:.1} over {hours:.1} h and {short:.1} over the \
+                 short window; the threshold is {allowed:.1}"
             ),
             Seen::Near { level, limit, hours, .. } => {
                 write!(f, "level {} reaches {} in {hours:.1} h", Rounded(level), Rounded(limit))
             }
             Seen::Stalled { silent, usual } => {
-                write!(f, "nothing has changed for {silent:.0} s; at most {usual:.0} s are usual")
+                write!(f, "nothing has changed for {silent:.0} s; the usual maximum is {usual:.0} s")
             }
         }
     }

@@ -105,7 +105,7 @@ mod tests {
             straight.push(7.0 + 0.25 * f64::from(n));
             bent.push(f64::from(n % 288));
         }
-        let predicted = straight.prediction().expect("it is a line");
+        let predicted = straight.prediction().expect("the history is linear");
         assert!((predicted - (7.0 + 0.25 * 5000.0)).abs() < 1e-6, "{predicted}");
         assert_eq!(bent.prediction(), None);
     }

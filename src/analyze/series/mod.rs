@@ -108,11 +108,13 @@ impl Hindrance {
 impl fmt::Display for Hindrance {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Learning { samples, of } => write!(f, "it has learned from {samples} of {of} samples"),
-            Self::NoFinishedJob => {
-                f.write_str("no job has finished yet, so it does not know how long jobs take")
+            Self::Learning { samples, of } => {
+                write!(f, "the detector is warming up ({samples} of {of} samples)")
             }
-            Self::Constant => f.write_str("its series never changed, so nothing tells what is usual"),
+            Self::NoFinishedJob => f.write_str("no job has finished yet, so the job duration is unknown"),
+            Self::Constant => {
+                f.write_str("the series has never changed, so the detector cannot learn its normal variation")
+            }
         }
     }
 }
@@ -150,7 +152,8 @@ impl clap::ValueEnum for Method {
 
 impl Method {
     /// All detection methods.
-    pub const ALL: [Self; Self::VARIANTS.len()] = *Self::VARIANTS.first_chunk().expect("as many");
+    pub const ALL: [Self; Self::VARIANTS.len()] =
+        *Self::VARIANTS.first_chunk().expect("the array has the length of `VARIANTS`");
 
     /// Returns the name that selects this method.
     #[must_use]
@@ -177,13 +180,17 @@ impl Method {
     pub const fn finds(self) -> &'static str {
         match self {
             Self::Novelty => {
-                "a value that, with the mean of the last 300, is far from every earlier such pair"
+                "a combination of value and moving average (last 300 samples) unlike any seen before"
             }
-            Self::Outlier => "a value farther from the series' level than usual, also at this time of day",
-            Self::LevelShift => "a level that has moved and stays there",
-            Self::BurnRate => "an error budget that burns too fast; values are shares of errors, 0 to 1",
-            Self::Limit => "a trend that reaches a limit within four hours",
-            Self::Stall => "a counter or a level that usually moves, and stands still",
+            Self::Outlier => {
+                "a value unusually far from the level of the series, and unusual for its time of day"
+            }
+            Self::LevelShift => "a lasting change in the level of the series",
+            Self::BurnRate => {
+                "an error budget that is being used up too fast; values are error ratios from 0 to 1"
+            }
+            Self::Limit => "a trend that will reach a limit within four hours",
+            Self::Stall => "a counter or gauge that normally changes but has stopped changing",
         }
     }
 }

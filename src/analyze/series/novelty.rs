@@ -217,7 +217,7 @@ impl Novelty {
         // NOVELTY-2.
         self.joining.push_back(pair);
         if self.joining.len() > LAG {
-            let joins = self.joining.pop_front().expect("it is longer than the lag");
+            let joins = self.joining.pop_front().expect("the queue is longer than the lag");
             self.past.add(joins, GRAIN * range);
         }
         found
@@ -280,7 +280,7 @@ impl Novelty {
 
 #[expect(
     clippy::cast_possible_truncation,
-    reason = "rounding is meant; a quantity is far from the range's ends"
+    reason = "rounding is intended, and every quantity is well within the range of f32"
 )]
 fn pair(value: f64, mean: f64) -> Pair {
     Pair { short: value as f32, long: (mean * LONG_WEIGHT) as f32 }

@@ -263,12 +263,12 @@ impl Outlier {
 fn hour_of(at: UnixMillis) -> (usize, u32) {
     let hours = at.as_millis() / HOUR_MS;
     let day = u32::try_from(hours / HOURS as u64).unwrap_or(u32::MAX);
-    (usize::try_from(hours % HOURS as u64).expect("it is below 24"), day)
+    (usize::try_from(hours % HOURS as u64).expect("the hour is below 24"), day)
 }
 
 #[expect(
     clippy::cast_possible_truncation,
-    reason = "rounding is meant; a quantity is far from the range's ends"
+    reason = "rounding is intended, and every quantity is well within the range of f32"
 )]
 const fn single(value: f64) -> f32 {
     value as f32

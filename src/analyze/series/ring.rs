@@ -49,7 +49,7 @@ impl Ring {
 
     /// Returns the mean of the stored values, or zero if the buffer is empty.
     pub(super) fn mean(&self) -> f64 {
-        let held = u32::try_from(self.values.len()).expect("no more than its places");
+        let held = u32::try_from(self.values.len()).expect("the length is at most the capacity");
         self.sum / f64::from(held.max(1))
     }
 }

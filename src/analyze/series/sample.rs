@@ -70,7 +70,7 @@ pub(super) fn is_count(number: f64) -> bool {
 }
 
 /// Converts a duration to seconds.
-#[expect(clippy::cast_precision_loss, reason = "spans below 285,000 years are exact to the millisecond")]
+#[expect(clippy::cast_precision_loss, reason = "durations below 285,000 years are exact to the millisecond")]
 pub(super) const fn seconds(span: Millis) -> f64 {
     span.as_millis() as f64 / 1000.0
 }

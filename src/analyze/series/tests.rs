@@ -14,7 +14,7 @@ const LENGTH: usize = 10_000;
 const FIVE_MINUTES: u64 = 300_000;
 
 fn number(value: f64) -> Quantity {
-    Quantity::from_f64(value).expect("it is small")
+    Quantity::from_f64(value).expect("the value is in range")
 }
 
 fn at(index: u64, value: f64) -> Sample {
@@ -28,7 +28,7 @@ fn detectors() -> [(&'static str, Detector); 9] {
         ("holt", Detector::Holt(Holt::new())),
         ("range", Detector::Range(Range::new())),
         ("level-shift", Detector::LevelShift(LevelShift::new())),
-        ("burn-rate", Detector::BurnRate(BurnRate::new(number(0.999)).expect("it is a share"))),
+        ("burn-rate", Detector::BurnRate(BurnRate::new(number(0.999)).expect("the objective is valid"))),
         ("limit", Detector::Limit(Limit::new(number(1e6), SOON))),
         ("stall", Detector::Stall(Stall::new())),
         ("incidents", Detector::Incidents(Box::default())),
@@ -38,7 +38,7 @@ fn detectors() -> [(&'static str, Detector); 9] {
 
 fn detector(name: &str) -> Detector {
     let found = detectors().into_iter().find(|(other, _)| *other == name);
-    found.map(|(_, detector)| detector).expect("there is one of that name")
+    found.map(|(_, detector)| detector).expect("a detector with that name exists")
 }
 
 /// Returns the indexes of the samples that produce a finding.
@@ -69,7 +69,7 @@ fn a_value_that_never_was_is_novel_at_once_and_then_there_is_silence() {
 fn a_value_of_the_night_that_stands_by_day_is_found_at_the_latest_when_it_ends() {
     // The series stays at its nightly low for a day. No single value is new, but its pair with the mean is.
     let samples = Clean::new(CleanSeries::Daily, 3).take(LENGTH).zip(0_u64..);
-    let level = Clean::new(CleanSeries::Constant, 3).next().expect("it has no end").value;
+    let level = Clean::new(CleanSeries::Constant, 3).next().expect("the series is endless").value;
     let flat = samples.map(|(sample, index)| {
         let stuck = Sample { value: level.minus(number(18.0)), ..sample };
         if (6000..6400).contains(&index) { stuck } else { sample }
@@ -138,7 +138,7 @@ fn what_lasts_is_the_new_normal_and_what_comes_every_day_is_no_surprise() {
     let mut detector = detector("outlier");
     let days = Clean::new(CleanSeries::Noisy, 14).take(30 * 288).map(batch);
     let found: Vec<bool> = days.map(|sample| detector.look(sample).finding.is_some()).collect();
-    assert!(found[288..].iter().all(|found| !found), "it was there from the first day on");
+    assert!(found[288..].iter().all(|found| !found), "the batch job is not reported after the first day");
 }
 
 #[test]
@@ -159,13 +159,13 @@ fn a_brief_outlier_is_found_with_its_second_value_unless_it_is_far_away() {
     // The usual distance is 1, so the threshold is 2.
     let table: [(&str, u64, &[f64], &[usize]); 8] = [
         ("one value", 10, &[105.0], &[]),
-        ("one value that is far away", 10, &[107.0], &[1000]),
-        ("the same below the level", 10, &[93.0], &[1000]),
+        ("one extreme value", 10, &[107.0], &[1000]),
+        ("one extreme value below the level", 10, &[93.0], &[1000]),
         ("values in a row", 10, &[105.0, 105.0, 105.0], &[1001, 1002]),
-        ("a usual value between two", 10, &[105.0, 100.0, 105.0], &[]),
-        ("a second value within the bound", 10, &[105.0, 101.5], &[1001]),
-        ("one value that is just brief", 299, &[105.0], &[]),
-        ("one value of five minutes", 300, &[105.0], &[1000]),
+        ("a normal value between two outliers", 10, &[105.0, 100.0, 105.0], &[]),
+        ("a second value below the threshold", 10, &[105.0, 101.5], &[1001]),
+        ("one value at an interval just under five minutes", 299, &[105.0], &[]),
+        ("one value at an interval of five minutes", 300, &[105.0], &[1000]),
     ];
     for (what, seconds, values, expected) in table {
         let usual = |count| [101.0, 100.0, 99.0].into_iter().cycle().take(count);
@@ -245,7 +245,7 @@ type Steps = &'static [(u64, f64)];
 /// Feeds one sample per minute. Returns the factor and the long window, in hours, of the finding for the last
 /// sample.
 fn burn(steps: Steps) -> Option<(f64, f64)> {
-    let mut detector = BurnRate::new(number(0.999)).expect("it is a share");
+    let mut detector = BurnRate::new(number(0.999)).expect("the objective is valid");
     let (mut minute, mut last) = (0, Verdict::QUIET);
     for (until, share) in steps {
         while minute < *until {
@@ -298,7 +298,7 @@ fn a_filling_disk_is_found_four_hours_before_it_is_full() {
     let mut limit = Limit::new(number(100.0), SOON);
     let fill = |n: u64| at(n, 0.1 * f64::from(u32::try_from(n).expect("small")));
     let first = (0..1000).find_map(|n| limit.look(fill(n)).finding.map(|finding| (n, finding)));
-    let (index, finding) = first.expect("it fills");
+    let (index, finding) = first.expect("the disk fills up");
     assert_eq!(index, 1000 - 48);
     let Seen::Near { hours, .. } = finding.seen else { panic!("{finding:?}") };
     assert!((hours - 4.0).abs() < 0.01, "{hours}");
@@ -343,7 +343,7 @@ fn no_state_exceeds_its_bound_and_every_score_is_a_share() {
             let score = detector.look(sample).score;
             assert!((0.0..=1.0).contains(&score), "{name} {score}");
         }
-        let bytes = borsh::to_vec(&detector).expect("no number is none").len();
+        let bytes = borsh::to_vec(&detector).expect("the state contains no NaN").len();
         assert!(bytes <= MAX_STATE_BYTES, "{name} has {bytes} bytes");
     }
 }
@@ -354,8 +354,8 @@ fn a_state_that_is_stored_goes_on_as_if_it_had_not_been() {
         let mut resumed = whole.clone();
         for (sample, index) in disturbed(CleanSeries::Daily, 7, 900, 950, 70.0).take(1500).zip(0..) {
             if index % 100 == 0 {
-                let bytes = borsh::to_vec(&resumed).expect("no number is none");
-                resumed = borsh::from_slice(&bytes).expect("it was written by the same code");
+                let bytes = borsh::to_vec(&resumed).expect("the state contains no NaN");
+                resumed = borsh::from_slice(&bytes).expect("the encoded state decodes");
             }
             assert_eq!(whole.look(sample), resumed.look(sample), "{name} at {index}");
         }
@@ -370,7 +370,7 @@ fn digest(before: &Detector) -> Digest {
         for sample in disturbed(kind, 11, 6000, 6100, 60.0) {
             hasher.update(&detector.look(sample).score.to_bits().to_le_bytes());
         }
-        hasher.update(&borsh::to_vec(&detector).expect("no number is none"));
+        hasher.update(&borsh::to_vec(&detector).expect("the state contains no NaN"));
     }
     hasher.finish()
 }

@@ -133,7 +133,7 @@ fn believed(outcome: &RequestOutcome, said_by: usize) -> Result<Committed, Opera
         }
         Outcome::Refused { why, .. } => Err(OperatorClientError::Refused(vec![why.clone()])),
         Outcome::OrderedBefore { took_effect: false } => {
-            let why = "it was refused earlier; no replica here remembers why".to_owned();
+            let why = "it was refused earlier, and these replicas no longer store the reason".to_owned();
             Err(OperatorClientError::Refused(vec![why]))
         }
     }

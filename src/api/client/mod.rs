@@ -98,7 +98,7 @@ pub enum OperatorClientError {
     #[error("{0}; pin the root with --root")]
     Root(String),
     /// Too few replicas returned the same state.
-    #[error("no {needed} replicas agree on what is in force: {}", troubles.join("; "))]
+    #[error("fewer than {needed} replicas agree on the current state: {}", troubles.join("; "))]
     NoAgreement {
         /// The number of replicas that must agree.
         needed: usize,
@@ -106,10 +106,10 @@ pub enum OperatorClientError {
         troubles: Vec<String>,
     },
     /// No replica serves the plan that awaits approval with a valid certificate.
-    #[error("no replica serves plan {0} with a certificate of the root's replicas")]
+    #[error("no replica serves plan {0} with a certificate that verifies against the root")]
     NoPlan(Digest),
     /// The target does not exist in the cluster.
-    #[error("the replicas know no target {0}")]
+    #[error("the cluster has no target {0}")]
     UnknownTarget(TargetId),
     /// No replica accepted the request.
     #[error("no replica accepted the request: {}", .0.join("; "))]
@@ -120,7 +120,8 @@ pub enum OperatorClientError {
     Refused(Vec<String>),
     /// Some replicas accepted the request, but it was not committed before the deadline.
     #[error(
-        "{taken} of {given} replicas accepted the request, but it was not committed in time; it still may be{}",
+        "{taken} of {given} replicas accepted the request, but it was not committed in time; it may \
+         still be committed later{}",
         others(said)
     )]
     NotCommitted {
@@ -158,7 +159,7 @@ fn is_old_counter(reason: &str) -> bool {
 }
 
 fn others(said: &[String]) -> String {
-    if said.is_empty() { String::new() } else { format!("; others said: {}", said.join("; ")) }
+    if said.is_empty() { String::new() } else { format!("; other replicas responded: {}", said.join("; ")) }
 }
 
 /// A root that was fetched from the replicas instead of being pinned by the operator.
@@ -255,7 +256,8 @@ impl OperatorClient {
         }
         let troubles = answers.troubles().join("; ");
         let why = format!(
-            "no root is served by more than half of the {} replicas given: leave out those that are gone",
+            "no root is served by more than half of the {} replicas given: omit the replicas that no \
+             longer exist",
             self.given()
         );
         Err(OperatorClientError::Root(if troubles.is_empty() { why } else { format!("{why} ({troubles})") }))
@@ -541,7 +543,7 @@ impl<A> Answers<A> {
     fn open(&self, read: usize) -> usize {
         let answered =
             self.latest.values().filter(|said| !matches!(said, Err(Handed::Unanswered(_)))).count();
-        debug_assert!(read <= answered, "only what was answered can be read");
+        debug_assert!(read <= answered, "the usable responses are a subset of all responses");
         self.replicas.len() - answered
     }
 

@@ -93,7 +93,7 @@ impl Reader {
         if self.read_bytes > WHOLE_FLEET.body_bytes {
             let (url, most) = (&self.url, WHOLE_FLEET.body_bytes);
             return Err(Handed::Refused(format!(
-                "{url}{path}: the pages have more than {most} bytes in total"
+                "{url}{path}: the pages exceed the limit of {most} bytes in total"
             )));
         }
         serde_json::from_slice(&body).map_err(|error| {

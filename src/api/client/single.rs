@@ -31,7 +31,7 @@ const ADVICE_BYTES: usize = 16 * 1024;
 /// The size limit for the evidence list. A committee of 100 has at most a few thousand entries of 250 bytes.
 const OFFENCES_BYTES: usize = 1024 * 1024;
 
-const UNEXPECTED: &str = "not what was asked for: ";
+const UNEXPECTED: &str = "unexpected response: ";
 
 /// A client for one replica, without retries. Use [`OperatorClient`](super::OperatorClient) when replicas must agree.
 #[derive(Clone, Debug)]
@@ -56,7 +56,7 @@ pub enum ReplicaClientError {
     #[error(transparent)]
     Http(#[from] HttpError),
     /// The response has an error status.
-    #[error("{address} answers {status}: {body}")]
+    #[error("{address} responded with {status}: {body}")]
     Status {
         /// The requested URL.
         address: String,
@@ -105,7 +105,8 @@ impl ReplicaClient {
     async fn status_within<T: DeserializeOwned>(&self, bounds: Bounds) -> Result<T, ReplicaClientError> {
         let path = "/v1/status";
         let body = self.fetch(path, bounds, 200).await?;
-        serde_json::from_slice(&body).map_err(|error| self.malformed(path, "not a status: ", &error))
+        serde_json::from_slice(&body)
+            .map_err(|error| self.malformed(path, "the response is not a valid status: ", &error))
     }
 
     /// Fetches the newest head of every shard.
@@ -176,7 +177,7 @@ impl ReplicaClient {
 
     fn parse_plan(&self, envelope: &Envelope) -> Result<Plan, ReplicaClientError> {
         from_strict_json(envelope.unverified_body())
-            .map_err(|error| self.malformed("/v1/plans", "not plans: ", &error))
+            .map_err(|error| self.malformed("/v1/plans", "the response contains an invalid plan: ", &error))
     }
 
     /// Fetches the newest advice of every policy in shadow mode.
@@ -222,14 +223,14 @@ impl ReplicaClient {
 
     /// Fetches the list of proven offences.
     pub async fn offences(&self) -> Result<ProvenOffences, ReplicaClientError> {
-        self.json("/v1/evidence", OFFENCES_BYTES, "not a list of evidence: ").await
+        self.json("/v1/evidence", OFFENCES_BYTES, "the response is not a list of evidence: ").await
     }
 
     /// Fetches the proof of one offence, exactly as the replica serves it.
     pub async fn evidence(&self, digest: Digest) -> Result<String, ReplicaClientError> {
         let path = format!("/v1/evidence/{digest}");
         let body = self.get(&path, MAX_EVIDENCE_DOCUMENT_BYTES).await?;
-        String::from_utf8(body).map_err(|_| self.malformed(&path, "", &"the answer is not text"))
+        String::from_utf8(body).map_err(|_| self.malformed(&path, "", &"the response is not valid UTF-8"))
     }
 
     /// Fetches the raw body at `path`, which may have at most `body_bytes` bytes.

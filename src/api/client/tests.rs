@@ -77,7 +77,7 @@ async fn without_a_pinned_root_one_replica_can_neither_fake_nor_hold_up_it() {
         let client = client(vec![honest(), other, honest(), honest()], PATIENCE).await;
         let served = client.root(|_, _| {}).await.expect("three of four serve it");
         assert_eq!(served.root, verified_root());
-        assert_eq!(served.served_by, 3, "it is believed as soon as more than half serve it");
+        assert_eq!(served.served_by, 3, "the root is accepted as soon as more than half serve it");
     }
     // With as many malicious replicas as honest ones, no root has a majority, and the client fails without
     // waiting.
@@ -146,8 +146,8 @@ async fn a_request_is_handed_again_to_those_that_were_busy() {
     };
     let client = client(vec![busy(), busy(), silent(), silent()], PATIENCE).await;
     let (delivered, heard) = deliver(&client).await;
-    assert_eq!(delivered.expect("two of four are honest enough"), 12);
-    assert!(asked.load(Ordering::Relaxed) >= 8, "each was asked until it took it");
+    assert_eq!(delivered.expect("two of four replicas are enough"), 12);
+    assert!(asked.load(Ordering::Relaxed) >= 8, "each replica was retried until it accepted");
     assert!(heard.contains(&Handed::Taken) && heard.iter().any(|said| matches!(said, Handed::Unanswered(_))));
 }
 
@@ -162,7 +162,7 @@ async fn one_liar_can_neither_fake_nor_refuse_an_end_and_nobody_waits_for_it() {
     ];
     for liar in liars {
         let client = client(vec![liar, honest(), honest(), honest()], PATIENCE).await;
-        assert_eq!(deliver(&client).await.0.expect("three say so"), 12);
+        assert_eq!(deliver(&client).await.0.expect("three replicas agree"), 12);
     }
     // A request that three replicas reject is rejected, even if a malicious replica accepts it.
     let refuses = || replica(|| StatusCode::CONFLICT, None);
@@ -205,7 +205,10 @@ async fn a_request_that_was_ordered_before_the_replicas_began_stands_or_not_as_t
         }
     }
     let client = client(vec![forgetful(false), forgetful(false), silent(), knows()], PATIENCE).await;
-    let refused = client.deliver(&envelope, digest, &root, |_, _| {}).await.expect_err("two say so");
+    let refused = client
+        .deliver(&envelope, digest, &root, |_, _| {})
+        .await
+        .expect_err("two replicas report a rejection");
     assert!(refused.to_string().contains("refused earlier"), "{refused}");
 }
 
@@ -223,7 +226,7 @@ async fn a_replica_where_the_key_has_no_more_room_is_asked_again() {
         )
     };
     let client = client(vec![full(), full(), full(), full()], PATIENCE).await;
-    assert_eq!(deliver(&client).await.0.expect("there is room at last"), 12);
+    assert_eq!(deliver(&client).await.0.expect("the replicas eventually accept it"), 12);
 }
 
 #[tokio::test]
@@ -231,7 +234,7 @@ async fn what_no_replica_takes_or_commits_is_told_at_the_deadline() {
     let busy = || replica(|| StatusCode::SERVICE_UNAVAILABLE, None);
     let short = Duration::from_millis(500);
     let nobody = client(vec![busy(), busy()], short).await;
-    let error = deliver(&nobody).await.0.expect_err("nobody takes it");
+    let error = deliver(&nobody).await.0.expect_err("no replica accepts it");
     assert!(matches!(error, OperatorClientError::Unanswered(_)), "{error}");
     let taken = client(vec![replica(|| StatusCode::ACCEPTED, None), busy()], Duration::from_secs(3)).await;
     let error = deliver(&taken).await.0.expect_err("it is never committed");
@@ -266,7 +269,7 @@ async fn what_is_in_force_is_what_f_plus_one_replicas_say() {
     let client = client(replicas, PATIENCE).await;
     let these = |name| Selection::These([name].into());
     let in_force = client.in_force(&these(pool.clone()), &verified_root(), |_, _| {}).await;
-    let in_force = in_force.expect("two of four say so");
+    let in_force = in_force.expect("two of four replicas agree");
     assert_eq!((in_force.said_by, in_force.stops[&pool][0].counter), (2, 5));
     let unknown = client.in_force(&these(target()), &verified_root(), |_, _| {}).await;
     assert!(matches!(unknown, Err(OperatorClientError::UnknownTarget(_))), "{unknown:?}");
@@ -287,7 +290,7 @@ async fn policies_are_believed_of_enough_replicas_once_they_say_what_is_waited_f
     let client = client(replicas, PATIENCE).await;
     let changed = |said: &ServedPolicies| said.status.in_force != old.status.in_force;
     let said = client.policies(&verified_root(), changed, |_, _| {}).await;
-    assert_eq!(said.expect("two of four say so"), new);
+    assert_eq!(said.expect("two of four replicas agree"), new);
 }
 
 #[tokio::test]

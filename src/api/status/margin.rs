@@ -112,12 +112,16 @@ impl fmt::Display for Margin {
         match failures {
             ..0 => f.write_str("the quorum is lost")?,
             0 if !self.unseen_sources.is_empty() => {
-                write!(f, "too few replicas receive {} to read it", listed(&self.unseen_sources))?;
+                write!(
+                    f,
+                    "too few replicas receive {} for policies to read it",
+                    listed(&self.unseen_sources)
+                )?;
             }
             0 if !self.without_telemetry.is_empty() => {
                 write!(
                     f,
-                    "the failure of any one of {} stops or blinds the cluster",
+                    "the failure of any one of {} stops the cluster or leaves it without telemetry",
                     listed(critical_replicas)
                 )?;
             }
@@ -125,7 +129,7 @@ impl fmt::Display for Margin {
             1.. => write!(f, "{failures} more may fail")?,
         }
         match liars {
-            ..0 => f.write_str("; more are suspected of lying than it bears")?,
+            ..0 => f.write_str("; more replicas are suspected of lying than the cluster can tolerate")?,
             0.. => write!(f, "; {liars} more may lie")?,
         }
         if !missing.is_empty() {
@@ -141,7 +145,8 @@ impl fmt::Display for Margin {
         for (replica, sources) in &self.with_extra_telemetry {
             write!(
                 f,
-                "; {replica} reports series of {} that the others lack: a client posts only to it, or it lies",
+                "; {replica} reports series of {} that the others lack: a client posts only to it, or \
+                 the replica is lying",
                 listed(sources)
             )?;
         }

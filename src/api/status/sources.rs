@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, fmt};
 use quorate_monitor::{Incomplete, OverQuota, Reason, SourceCounts, Tally};
 use quorate_types::{SourceId, UnixMillis, Utc};
 
-const RELAY_IS_DOWN: &str = "a relay that carries it is down, or does not send to this replica";
+const RELAY_IS_DOWN: &str = "a relay that forwards it is down, or does not send to this replica";
 
 /// The telemetry counters of one source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,12 +108,12 @@ impl SourceStatus {
         let Some(UnknownStatus { detail, since_ms, relay, .. }) = &self.unknown else {
             // A replica of an earlier release reports no cause.
             return self.unheard.then(|| {
-                format!("source {source}: silence is unknown: a relay that carries it is down or behind")
+                format!("source {source}: silence is unknown: a relay that forwards it is down or lagging")
             });
         };
         let forget = relay.as_ref().map_or_else(String::new, |relay| {
             format!(
-                "; if it is gone for good, run `quorate relay --forget {} --to ...`",
+                "; if the relay was removed permanently, run `quorate relay --forget {} --to ...`",
                 relay.escape_debug()
             )
         });
@@ -137,7 +137,10 @@ impl SourceStatus {
             } else {
                 ""
             };
-            format!("{source}: {refused} of {all} points since the start do not count: {}{advice}", self.why)
+            format!(
+                "{source}: {refused} of {all} points were rejected since the replica started: {}{advice}",
+                self.why
+            )
         })
     }
 
@@ -165,7 +168,7 @@ impl fmt::Display for AboveShare<'_> {
             Some(source) => write!(f, "source {source} sends")?,
             None => f.write_str("sources without series send")?,
         }
-        f.write_str(" more than the share of one source; lost since the start:")?;
+        f.write_str(" more than the per-source quota; lost since the replica started:")?;
         match (status.without_room(), status.forgotten) {
             (points, 0) => write!(f, " {points} points"),
             (0, streams) => write!(f, " the last values of {streams} streams"),
@@ -194,7 +197,8 @@ mod tests {
             let source = SourceId::new("etl").expect("a valid name");
             SourceStatus::of(Some(&source), &counts).mostly_refused()
         };
-        let all = "source etl: 6 of 6 points since the start do not count: 6 late (its clock); check its clock, unless a relay was catching up";
+        let all = "source etl: 6 of 6 points were rejected since the replica started: 6 late (its clock); check \
+             its clock, unless a relay was catching up";
         assert_eq!(told(0, 6).as_deref(), Some(all));
         assert!(told(9, 1).is_some());
         assert_eq!((told(100, 1), told(0, 0)), (None, None));
@@ -223,8 +227,8 @@ mod tests {
         };
         let rows = [
             ("calm", counts(&[(Reason::Late, 2)], 0), None),
-            ("loud", counts(&[(Reason::TooManySamples, 7)], 0), Some("start: 7 points")),
-            ("many", counts(&[], 9), Some("start: the last values of 9 streams")),
+            ("loud", counts(&[(Reason::TooManySamples, 7)], 0), Some("started: 7 points")),
+            ("many", counts(&[], 9), Some("started: the last values of 9 streams")),
             (
                 "both",
                 counts(&[(Reason::TooManySamples, 1)], 2),
@@ -236,7 +240,7 @@ mod tests {
             tally.by_source.insert(SourceId::new(*name).expect("a valid name"), counts.clone());
         }
         let told = SourceStatus::all(&tally);
-        assert_eq!(told.len(), rows.len(), "nothing came from others");
+        assert_eq!(told.len(), rows.len(), "there is no entry for other sources");
         for (name, _, words) in rows {
             let status =
                 told.iter().find(|one| one.source.as_ref().is_some_and(|source| source.as_str() == name));

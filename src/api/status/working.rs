@@ -106,7 +106,7 @@ fn describe(problem: Problem<'_>) -> String {
     match problem {
         Problem::NotReady(lacks) => lacks.to_owned(),
         Problem::StaleWindows(lag) => format!("new windows (the newest is {} s old)", lag.as_millis() / 1000),
-        Problem::NoSeries(since) => format!("series (none came since {})", Utc(since)),
+        Problem::NoSeries(since) => format!("series (none received since {})", Utc(since)),
         Problem::UnreachablePeer(replica) => format!("replica {replica}"),
         Problem::PeerNotVoting(replica) => format!("replica {replica} (not voting)"),
         Problem::SilentAgent(target) => format!("the agent of {target} (silent)"),
@@ -149,9 +149,9 @@ impl NotReadyReason {
             Self::Starting => "its journal (being read)",
             Self::CatchingUp => "the newest blocks (being fetched)",
             Self::NoQuorum => "a quorum",
-            Self::JournalRefused => "a journal that it may go on from",
-            Self::EpochClosed => "a root after its closed epoch",
-            Self::KeyInUse => "a key of its own",
+            Self::JournalRefused => "a usable journal",
+            Self::EpochClosed => "the next root (its epoch is closed)",
+            Self::KeyInUse => "exclusive use of its key",
             Self::Diverged => "the certified state",
             Self::StoreFailing => "its database",
             Self::StoreBehind => "the newest blocks in its database",
@@ -191,7 +191,7 @@ mod tests {
             (
                 |said| said.windows.without_series_since_ms = Some(UnixMillis::new(900_000)),
                 Working::Blind,
-                "series (none came since 1970-01-01 00:15:00.000 UTC)",
+                "series (none received since 1970-01-01 00:15:00.000 UTC)",
             ),
             (
                 |said| said.windows.lag_ms = Millis::from_secs(61),

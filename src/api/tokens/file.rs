@@ -22,7 +22,7 @@ const VERSION: u32 = 1;
 #[derive(Debug, thiserror::Error)]
 pub enum ListFileError {
     /// The file does not exist.
-    #[error("there is no file of tokens {}; `quorate token create` makes it", .0.display())]
+    #[error("there is no file of tokens {}; create it with `quorate token create`", .0.display())]
     Missing(PathBuf),
     /// The file cannot be read or written.
     #[error("cannot use the file of tokens {}", path.display())]
@@ -38,7 +38,7 @@ pub enum ListFileError {
     Secret(SecretFileError),
     /// The file belongs to another user. Replacing it would change its owner, and the server could no longer
     /// read it.
-    #[error("the file of tokens {} belongs to another user: run this as that one", .0.display())]
+    #[error("the file of tokens {} belongs to another user: run this command as that user", .0.display())]
     OtherOwner(PathBuf),
     /// The file is not a valid token list.
     #[error("{}:{line}:{column}: not a list of tokens: {why}", path.display())]
@@ -53,7 +53,7 @@ pub enum ListFileError {
         why: String,
     },
     /// Two tokens have the same name or the same hash.
-    #[error("{}: two tokens are called {name}, or are the same", path.display())]
+    #[error("{}: two tokens are called {name}, or have the same hash", path.display())]
     Twice {
         /// The path of the token file.
         path: PathBuf,
@@ -61,7 +61,7 @@ pub enum ListFileError {
         name: TokenName,
     },
     /// The file has reached the maximum number of tokens.
-    #[error("{} holds {MAX_TOKENS} tokens, the most that are allowed: revoke some", .0.display())]
+    #[error("{} has reached the limit of {MAX_TOKENS} tokens: revoke some", .0.display())]
     TooMany(PathBuf),
     /// No token has this name.
     #[error("{} has no token called {name}", path.display())]
@@ -101,7 +101,8 @@ fn parse(path: &Path, bytes: &[u8]) -> Result<Tokens, ListFileError> {
     let text: Text = serde_json::from_slice(bytes)
         .map_err(|error| malformed(error.line(), error.column(), error.to_string()))?;
     if text.version != VERSION {
-        let why = format!("its version is {}, and this program knows {VERSION}", text.version);
+        let why =
+            format!("its version is {}, but this program supports only version {VERSION}", text.version);
         return Err(malformed(1, 1, why));
     }
     if text.tokens.len() > MAX_TOKENS {
@@ -195,16 +196,16 @@ mod tests {
     }
 
     fn put(path: &Path, text: &str, mode: u32) {
-        fs::write(path, text).expect("the folder is ours");
-        let folder = path.parent().expect("it lies in a folder");
+        fs::write(path, text).expect("the directory is writable");
+        let folder = path.parent().expect("the file has a parent directory");
         for (path, mode) in [(folder, 0o755), (path, mode)] {
-            fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("it is ours");
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("the test owns the path");
         }
     }
 
     #[test]
     fn the_file_holds_hashes_and_is_for_its_owner_alone() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let path = folder.path().join("tokens.json");
         assert!(matches!(read_tokens(&path), Err(ListFileError::Missing(_))));
         let (one, two) = (Token::generate().expect("random"), Token::generate().expect("random"));
@@ -217,15 +218,19 @@ mod tests {
         assert!(!text.contains(one.reveal()) && text.contains(&one.digest().to_string()), "{text}");
         assert_eq!(fs::metadata(&path).expect("it is there").permissions().mode() & 0o777, 0o600);
         revoke_token(&path, &"one".parse().expect("a name")).expect("it is listed");
-        assert_eq!(read_tokens(&path).expect("it is right").listed(), [listed("two", &two)]);
+        assert_eq!(read_tokens(&path).expect("the file is valid").listed(), [listed("two", &two)]);
         let again = revoke_token(&path, &"one".parse().expect("a name"));
         assert!(matches!(again, Err(ListFileError::Unknown { .. })));
-        assert_eq!(fs::read_dir(folder.path()).expect("a folder").count(), 1, "nothing lies beside it");
+        assert_eq!(
+            fs::read_dir(folder.path()).expect("the directory is readable").count(),
+            1,
+            "no temporary file is left"
+        );
     }
 
     #[test]
     fn what_is_no_list_of_tokens_is_refused_with_its_place_and_never_replaced() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let path = folder.path().join("tokens.json");
         let token = |name: &str, sha256: &str| {
             format!("{{\"name\":\"{name}\",\"scopes\":[\"read\"],\"sha256\":\"{sha256}\",\"created_ms\":1}}")
@@ -252,6 +257,6 @@ mod tests {
             assert_eq!(fs::read_to_string(&path).expect("it is there"), text);
         }
         put(&path, &list(&token("x", &a)), 0o600);
-        assert_eq!(read_tokens(&path).expect("it is right").listed().len(), 1);
+        assert_eq!(read_tokens(&path).expect("the file is valid").listed().len(), 1);
     }
 }

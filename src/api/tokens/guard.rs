@@ -202,7 +202,7 @@ fn refuse(access: Access, denial: Denial, headers: &HeaderMap) -> Response {
         Denial::WrongScope => (
             StatusCode::FORBIDDEN,
             format!(", error=\"insufficient_scope\", scope=\"{}\"", scopes.join(" ")),
-            format!("the token has another scope; one with the scope {needed} is needed"),
+            format!("the token has the wrong scope; one with the scope {needed} is needed"),
         ),
     };
     let mut response = match access {
@@ -377,7 +377,7 @@ mod tests {
         }
         guarded.tokens.send_replace(Tokens::default());
         let (status, ..) = guarded.ask("/v1/status", &[("authorization", &format!("Bearer {good}"))]).await;
-        assert_eq!(status, StatusCode::UNAUTHORIZED, "a revoked token lets nobody in");
+        assert_eq!(status, StatusCode::UNAUTHORIZED, "a revoked token is rejected");
     }
 
     #[tokio::test]

@@ -53,7 +53,7 @@ pub struct TokenName(String);
 
 /// The error for an invalid token name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a name: 1 to 64 letters, digits, dots, dashes and underscores")]
+#[error("{0:?} is not a name for a token: use 1 to 64 letters, digits, dots, dashes and underscores")]
 pub struct TokenNameError(String);
 
 impl TokenName {

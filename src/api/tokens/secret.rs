@@ -23,7 +23,7 @@ impl fmt::Debug for Token {
 
 /// The error returned when the operating system cannot provide random numbers.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the system gives no random numbers: {0}")]
+#[error("cannot get random numbers from the operating system: {0}")]
 pub struct NoRandomness(String);
 
 impl Token {

@@ -24,7 +24,7 @@ fn jobs_are_taken_up_in_order_and_waits_past_the_bound_are_violations() {
     queue.advance(59_999);
     assert_eq!((queue.running(), queue.depth(), queue.account().violation_minutes), (1, 1, 0));
     queue.advance(60_000);
-    assert_eq!(queue.account().violation_minutes, 0, "it waited as long as it may");
+    assert_eq!(queue.account().violation_minutes, 0, "the wait has reached the bound but not exceeded it");
     queue.advance(100_000);
     assert_eq!((queue.account().violation_minutes, queue.totals().longest_wait_ms), (1, 40_000));
     assert!(queue.is_done());
@@ -51,10 +51,10 @@ fn starting_workers_go_first_then_idle_ones_and_busy_ones_after_their_jobs() {
     queue.order(2);
     assert_eq!((queue.ready(), queue.starting()), (2, 0));
     queue.order(0);
-    assert_eq!((queue.ready(), queue.running()), (1, 1), "the busy one finishes");
+    assert_eq!((queue.ready(), queue.running()), (1, 1), "the busy worker finishes its job");
     queue.order(1);
     queue.advance(20_000);
-    assert_eq!(queue.ready(), 1, "it was wanted again before it had finished");
+    assert_eq!(queue.ready(), 1, "the pool scaled up before the draining worker finished");
     queue.order(0);
     assert_eq!(queue.ready(), 0);
 }
@@ -80,7 +80,7 @@ proptest! {
             prop_assert_eq!(totals.arrived, due);
             prop_assert_eq!(totals.arrived, totals.completed + queue.depth() + queue.running());
             prop_assert!(totals.busy_ms <= totals.ready_ms && totals.ready_ms <= totals.worker_ms);
-            prop_assert!(queue.depth() == 0 || queue.running() == queue.ready(), "nobody rests while jobs wait");
+            prop_assert!(queue.depth() == 0 || queue.running() == queue.ready(), "no worker is idle while jobs are waiting");
         }
         queue.order(3);
         queue.advance(now + 60_000 + jobs.len() as u64 * 40_000);

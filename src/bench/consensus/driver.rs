@@ -262,20 +262,20 @@ impl Replica {
     }
 
     async fn order(&mut self, order: &Order) -> Result<(), BenchError> {
-        let mut line = serde_json::to_vec(order).expect("an order has a JSON form");
+        let mut line = serde_json::to_vec(order).expect("a driver command serializes to JSON");
         line.push(b'\n');
         let written = self.orders.write_all(&line).await;
-        written.map_err(|error| self.failed(format!("takes no orders: {error}")))
+        written.map_err(|error| self.failed(format!("cannot receive commands: {error}")))
     }
 
     async fn hear(&mut self, busy: Duration) -> Result<Said, BenchError> {
         let line = match tokio::time::timeout(busy + ANSWER_TIMEOUT, self.said.next_line()).await {
             Ok(Ok(Some(line))) => line,
-            Ok(Ok(None)) => return Err(self.failed("has ended")),
-            Ok(Err(error)) => return Err(self.failed(format!("is not heard: {error}"))),
-            Err(_) => return Err(self.failed("says nothing")),
+            Ok(Ok(None)) => return Err(self.failed("exited unexpectedly")),
+            Ok(Err(error)) => return Err(self.failed(format!("has unreadable output: {error}"))),
+            Err(_) => return Err(self.failed("did not respond in time")),
         };
-        serde_json::from_str(&line).map_err(|error| self.failed(format!("is not understood: {error}")))
+        serde_json::from_str(&line).map_err(|error| self.failed(format!("sent an invalid message: {error}")))
     }
 
     async fn expect(&mut self, expected: &Said, busy: Duration) -> Result<(), BenchError> {
@@ -284,7 +284,7 @@ impl Replica {
     }
 
     fn unexpected(&self, said: &Said) -> BenchError {
-        self.failed(format!("says {said:?} out of turn"))
+        self.failed(format!("sent the unexpected message {said:?}"))
     }
 
     fn failed(&self, what: impl Into<String>) -> BenchError {
@@ -295,7 +295,7 @@ impl Replica {
         let Self { mut process, orders, .. } = self;
         drop(orders);
         if tokio::time::timeout(ANSWER_TIMEOUT, process.wait()).await.is_err() {
-            tracing::warn!(target: LOG_TARGET, place = self.place, "a replica does not end and is killed");
+            tracing::warn!(target: LOG_TARGET, place = self.place, "killing a replica that did not exit in time");
         }
     }
 }

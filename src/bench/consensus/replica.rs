@@ -42,10 +42,10 @@ pub struct Seat {
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicaError<E> {
     /// A message to the driver cannot be written.
-    #[error("the driver does not listen")]
+    #[error("cannot write to the benchmark driver")]
     Say(#[source] E),
     /// A command from the driver is invalid.
-    #[error("not an order: {0}")]
+    #[error("invalid command from the benchmark driver: {0}")]
     Order(String),
     /// The committee is invalid.
     #[error(transparent)]
@@ -60,7 +60,7 @@ pub enum ReplicaError<E> {
     #[error(transparent)]
     Links(#[from] LinksError),
     /// The consensus task exited unexpectedly.
-    #[error("the consensus task ended")]
+    #[error("the consensus task exited unexpectedly")]
     TaskEnded,
 }
 
@@ -88,7 +88,7 @@ pub async fn run<E>(seat: Seat, mut say: impl FnMut(&Said) -> Result<(), E>) -> 
     let addresses = match next_order(&mut orders).await? {
         Some(Order::Meet { addresses }) => addresses,
         Some(Order::Load(_) | Order::Count) => {
-            return Err(ReplicaError::Order("the links come first".to_owned()));
+            return Err(ReplicaError::Order("the first command must provide the peer addresses".to_owned()));
         }
         None => return Ok(()),
     };
@@ -176,7 +176,7 @@ async fn obey<E>(
                            say(&Said::Counted(counts)).map_err(ReplicaError::Say)?;
                        }
                        Some(Order::Meet { .. }) => {
-                           return Err(ReplicaError::Order("the links stand already".to_owned()));
+                           return Err(ReplicaError::Order("the peers are already connected".to_owned()));
                        }
                        None => return Ok(()),
                    },

@@ -136,8 +136,8 @@ impl fmt::Display for AgentCost {
         let Self { applied, applied_ms, receipts, requests_at_once, peak_bytes, .. } = self;
         write!(
             f,
-            "{applied} applied {applied_ms} ms after the first was logged, {receipts} receipts, {requests_at_once} requests \
-             at once, {} MB",
+            "{applied} applied {applied_ms} ms after the first was logged, {receipts} receipts, \
+             {requests_at_once} concurrent requests, {} MB",
             peak_bytes / 1_000_000
         )
     }

@@ -90,7 +90,7 @@ impl Fleet {
         };
         let mut interrupted = setting.interrupted.clone();
         let cluster = Box::pin(DevCluster::start(folder, config, interrupted.clone(), &mut show)).await?;
-        let info = ready.expect("a cluster that has started said where it is");
+        let info = ready.expect("a started cluster has reported its addresses");
         let mut fleet = Self { cluster, info, heard: Heard::default(), client: HttpClient::new() };
         let measured = tokio::select! {
             measured = Box::pin(measure(&mut fleet)) => measured,

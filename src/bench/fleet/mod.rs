@@ -211,17 +211,19 @@ impl fmt::Display for Figures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (what, measured) = match self {
             Self::Rest { targets, cost } => {
-                (format!("at rest, {targets} targets and instances"), cost.to_string())
+                (format!("idle, {targets} targets and instances"), cost.to_string())
             }
             Self::Series { posted, named, cost } => {
-                (format!("{posted} series a window, {named} named"), cost.to_string())
+                (format!("{posted} series per window, {named} selected"), cost.to_string())
             }
             Self::Plans(Burst { plans, certified_ms, logged_ms, lapsed, cost: _ }) => (
                 format!("{plans} plans in one window"),
-                format!("certified after {certified_ms} ms, logged after {logged_ms} ms, {lapsed} lapsed"),
+                format!(
+                    "certified after {certified_ms} ms, logged after {logged_ms} ms, {lapsed} not logged"
+                ),
             ),
             Self::Twice { series, targets, plans, instances } => (
-                "processor time for twice as many".to_owned(),
+                "CPU time at twice the load".to_owned(),
                 format!(
                     "series x{series:.2}, targets x{targets:.2}, plans x{plans:.2}, instances x{instances:.2}"
                 ),
@@ -239,7 +241,7 @@ impl fmt::Display for Cost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{:.2} % of a core, at most {} MB a replica",
+            "{:.2} % of a core, at most {} MB per replica",
             self.core_percent,
             self.peak_bytes / 1_000_000
         )

@@ -84,6 +84,6 @@ pub(super) async fn growth(setting: &FleetSetting) -> Result<Growth, FleetError>
 impl fmt::Display for Growth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (per_day, most) = (self.bytes_per_day / 1_000_000, self.most_bytes / 1_000_000_000);
-        write!(f, "{per_day} MB a day; the oldest day goes before {most} GB")
+        write!(f, "{per_day} MB per day; the oldest day is dropped before the database reaches {most} GB")
     }
 }

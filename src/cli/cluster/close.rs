@@ -16,13 +16,13 @@ use quorate_types::{Epoch, Height};
 pub(crate) const EXAMPLES: &str = "\
 Examples:
   quorate cluster close next.toml --epoch 2 --config replica.toml
-      on the machine of each replica that is left, while it is stopped
+      run this on the machine of each surviving replica, while the replica is stopped
 
-Only for a cluster in which so many replicas are lost for good that the others are no quorum. This one then decides nothing \
-more in that epoch, which cannot be taken back, and adds the newest state that it has to the draft. With the draft the owners \
-sign the next root as usual: its epoch begins at the highest of these states. docs/recovery.md says what can be lost.
+Use this command only if replicas are permanently lost and the survivors cannot form a quorum. The replica stops voting in \
+that epoch, which cannot be undone, and adds its latest state to the draft. The owners then sign the next root as usual, and \
+the new epoch starts from the highest state in the draft. docs/recovery.md describes what can be lost.
 
-Exit codes: 0 closed, 1 the disk fails, 4 the replica runs, or cannot close the epoch.";
+Exit codes: 0 closed, 1 disk error, 4 the replica is still running or cannot close the epoch.";
 
 /// Closes the epoch and adds the replica's closing vote to the draft.
 ///
@@ -62,8 +62,8 @@ impl fmt::Display for Closed {
         let Self { epoch, replica, height, file } = self;
         write!(
             f,
-            "{replica} has closed epoch {epoch} at height {height}\n  next: start it again, and pass {file} on to the other replicas \
-             that are left; then `quorate cluster propose {file}`"
+            "{replica} has closed epoch {epoch} at height {height}\n  next: restart the replica and \
+             pass {file} to the other surviving replicas; then run `quorate cluster propose {file}`"
         )
     }
 }

@@ -25,18 +25,18 @@ use quorate_types::{Millis, PublicKey, TargetId};
 const EXAMPLES: &str = "\
 Examples:
   quorate cluster draft draft.toml --party acme --replica 10.0.0.1:7100=replica.key
-      on the replica's machine
+      add a replica; run this on the replica's machine
   quorate cluster draft draft.toml --party acme --owner owner.key --operator ada=ada.key
-      on the owner's
+      add an owner and an operator; run this on the owner's machine
   quorate cluster draft draft.toml --policy policy.toml --agent airflow/pool=agent.key.pub
-      what the cluster starts with; policies can change later
+      set the initial policies, which can be changed later
   quorate root show draft.toml
-      what the owners will sign, in words
+      show a summary of what the owners will sign
 
-Pass the file on until every party is in it. It holds no secret, and each key in it is signed by who holds it. Then \
-`quorate root` makes the root of it, and `quorate join` a replica's folder.
+Pass the file from party to party until all have added their keys. It contains no secrets, and each key in it is signed by its \
+holder. Then create the root with `quorate root`, and each replica's directory with `quorate join`.
 
-Exit codes: 0 written, 2 usage, 4 a key is refused, 78 the draft or the policy file is wrong.";
+Exit codes: 0 written, 2 usage, 4 a key is refused, 78 the draft or the policy file is invalid.";
 
 /// The default validity period of a root, used if the draft sets no expiry date.
 pub(crate) const ROOT_LIFETIME: Millis = Millis::from_secs(10 * 365 * 24 * 3600);
@@ -110,8 +110,10 @@ fn agents(
         let meant: Vec<&TargetId> = lacking.iter().copied().filter(|target| matches(name, target)).collect();
         if meant.is_empty() {
             let near = did_you_mean(name, lacking.iter().map(|target| target.as_str()));
-            let error =
-                anyhow::anyhow!("--agent {name}: the policy file has no such target without an agent{near}");
+            let error = anyhow::anyhow!(
+                "--agent {name}: no target that lacks an agent in the policy file matches this \
+                     name{near}"
+            );
             return Err(Failure::usage(error));
         }
         let key = read_public_key(file).map_err(Failure::refused)?;
@@ -134,12 +136,14 @@ pub(crate) fn failure(error: DraftError) -> Failure {
         DraftError::Io { .. } => Failure::failed(error),
         DraftError::Name(_) | DraftError::Address(_) => Failure::usage(error),
         DraftError::Incomplete(IncompleteTarget::Agent(target)) => {
-            let next =
-                format!("give --agent {target}=KEY.pub: `quorate key new` makes one where the agent runs");
+            let next = format!(
+                "pass --agent {target}=KEY.pub; create the key with `quorate key new` on the agent's \
+                     machine"
+            );
             Failure::configuration(error).next(next)
         }
         DraftError::Incomplete(IncompleteTarget::Owner(_)) => Failure::configuration(error)
-            .next("give --party NAME, whose targets those without an owner then are"),
+            .next("pass --party NAME to make that party the owner of all targets that have no owner"),
         DraftError::File(_)
         | DraftError::Quotes
         | DraftError::Interval(_)
@@ -184,7 +188,7 @@ impl fmt::Display for Drafted {
         let Self { file, replicas, is_next, missing } = self;
         write!(f, "{file}: replicas: {replicas}; ")?;
         if *is_next {
-            return write!(f, "written\n  next: `quorate cluster propose {file}` says what would change");
+            return write!(f, "written\n  next: run `quorate cluster propose {file}` to list the changes");
         }
         match missing {
             Some(missing) => write!(f, "not ready to be signed: {missing}"),

@@ -42,25 +42,25 @@ use quorate_types::{Digest, Epoch, Protocol};
 const PROPOSE: &str = "\
 Examples:
   quorate cluster propose next.toml
-      writes who takes part now into next.toml; from then on, says what would change
+      write the current membership to next.toml; if the file exists, list its changes
   quorate cluster draft next.toml --party acme --replica 10.0.0.5:7100=replica.key
-      adds a replica, on its machine
+      add a replica; run this on the new replica's machine
   quorate cluster remove next.toml r3
   quorate cluster replace next.toml r3 --with 10.0.0.9:7100=replica.key
-      a new key in the place of a lost one
+      replace a replica whose key is lost
   quorate cluster propose next.toml --protocol chained-hotstuff
-      has the next committee agree by another protocol
+      switch the consensus protocol in the next epoch
   quorate cluster propose next.toml --protocol pbft --standby
-      the same, but only once the threat level recommends it
+      switch the protocol only when the threat level recommends it
   quorate cluster propose next.toml --rules 3
-      moves the cluster to newer rules; upgrade all replicas and agents first
+      move the cluster to newer rules; upgrade all replicas and agents first
   quorate root sign next.toml --after root.json --owner-key owner.key --root root-2.json --fingerprint ...
   quorate cluster submit root-2.json
-      once enough owners have signed: the next epoch begins
+      start the next epoch, after enough owners have signed
 
-A root also ends: propose and sign one that changes nothing in good time.
+Roots expire. To renew one, propose and sign a root without changes before the expiry date.
 
-Exit codes: 0 done, 1 the replicas do not agree, 2 usage, 4 refused, 78 the draft is not complete.";
+Exit codes: 0 done, 1 the replicas do not agree, 2 usage, 4 refused, 78 the draft is incomplete.";
 
 /// The subcommands that show or change the committee of a running cluster.
 #[derive(Debug, clap::Subcommand)]
@@ -145,7 +145,7 @@ pub(crate) enum NextCommand {
         /// The epoch that has lost its quorum, as printed by `quorate cluster show`
         #[arg(long, value_name = "N")]
         epoch: u64,
-        #[command(flatten, next_help_heading = "The replica, as `quorate run` has it")]
+        #[command(flatten, next_help_heading = "Replica options (the same as for `quorate run`)")]
         replica: Box<ReplicaFlags>,
     },
     /// Send a signed root to the replicas and wait for its epoch to start
@@ -175,8 +175,12 @@ fn drafted_rules(file: &Path) -> Option<u32> {
 fn key_of(replica: &str, root: &VerifiedRoot) -> Result<Digest, Failure> {
     let (place, replicas) =
         (replica.strip_prefix('r').and_then(|it| it.parse::<usize>().ok()), &root.root().replicas);
-    let unknown =
-        || Failure::usage(anyhow::anyhow!("{replica}: the replicas are r0 to r{}", replicas.len() - 1));
+    let unknown = || {
+        Failure::usage(anyhow::anyhow!(
+            "unknown replica {replica}: the replicas are r0 to r{}",
+            replicas.len() - 1
+        ))
+    };
     Ok(place.and_then(|place| replicas.get(place)).ok_or_else(unknown)?.ed25519)
 }
 

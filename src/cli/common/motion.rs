@@ -23,8 +23,10 @@ pub(crate) fn still_open(
     if let (None, Motion::Lift { replica }) = (&open, motion)
         && replicas.get(replica.as_usize()).is_some_and(|summary| summary.quarantines > 0)
     {
-        return Err(Failure::refused(anyhow::anyhow!("new evidence against {replica} has voided the lift"))
-            .next(format!("look at it: `quorate replica show {replica}`")));
+        return Err(Failure::refused(anyhow::anyhow!(
+            "new evidence against {replica} has cancelled the motion to lift its quarantine"
+        ))
+        .next(format!("inspect the evidence with `quorate replica show {replica}`")));
     }
     Ok(open)
 }
@@ -52,15 +54,16 @@ impl fmt::Display for Seconded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { motion, signed_for, missing, .. } = self;
         match missing {
-            0 => write!(f, "carried: {motion}"),
+            0 => write!(f, "motion passed: {motion}"),
             1 => write!(
                 f,
-                "signed for {}: {motion}\n  next: an operator of 1 more owner runs the same command",
+                "signed for {}: {motion}\n  next: an operator of 1 more owner must run the same command",
                 listed(signed_for)
             ),
             _ => write!(
                 f,
-                "signed for {}: {motion}\n  next: operators of {missing} more owners run the same command",
+                "signed for {}: {motion}\n  next: operators of {missing} more owners must run the same \
+                 command",
                 listed(signed_for)
             ),
         }

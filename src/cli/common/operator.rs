@@ -142,8 +142,8 @@ impl Replicas {
             .await
             .map_err(failure)?;
         let too_old = || {
-            Failure::refused(anyhow::anyhow!("this cluster goes by rules 1, which know no conduct"))
-                .next("begin an epoch with rules 2: `quorate cluster propose --help`")
+            Failure::refused(anyhow::anyhow!("this cluster runs rules 1, which do not track replica conduct"))
+                .next("start an epoch with rules 2: `quorate cluster propose --help`")
         };
         Ok((overview.ok_or_else(too_old)?, said))
     }
@@ -302,15 +302,15 @@ pub(crate) fn progress(output: Output) -> impl FnMut(&str, &Handed) {
     move |replica, said| {
         // Ignore write errors here. Printing the final result reports a closed output.
         let _ = match said {
-            Handed::Taken => output.say(format_args!("{replica} accepted it")),
+            Handed::Taken => output.say(format_args!("{replica} accepted the request")),
             Handed::Refused(why) if told.as_ref() == Some(why) => {
-                output.say(format_args!("{replica} refuses it too"))
+                output.say(format_args!("{replica} refused the request for the same reason"))
             }
             Handed::Refused(why) => {
                 told = Some(why.clone());
-                output.say(format_args!("{replica} refuses it: {why}"))
+                output.say(format_args!("{replica} refused the request: {why}"))
             }
-            Handed::Unanswered(why) => output.say(format_args!("{why}; asking again")),
+            Handed::Unanswered(why) => output.say(format_args!("{why}; retrying")),
         };
     }
 }
@@ -324,10 +324,11 @@ pub(crate) fn failure(error: OperatorClientError) -> Failure {
             Failure::failed(error).next("see which replicas answer with `quorate status --replica URL`")
         }
         OperatorClientError::Refused(_) | OperatorClientError::UnknownTarget(_) => Failure::refused(error),
-        OperatorClientError::NotCommitted { .. } | OperatorClientError::NoHead => Failure::failed(error).next(
-            "without a quorum a cluster commits nothing, and its agents hold once their heads are stale; see \
-             `quorate status`, then send the request again, which is safe",
-        ),
+        OperatorClientError::NotCommitted { .. } | OperatorClientError::NoHead => Failure::failed(error)
+            .next(
+                "without a quorum the cluster commits nothing, and its agents hold once their heads are \
+             stale; check `quorate status`, then retry the request, which is safe",
+            ),
     }
 }
 
@@ -363,7 +364,7 @@ struct Shown<'a> {
 impl fmt::Display for Shown<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { asked, said_by, stops } = self;
-        write!(f, "in force, as {said_by} of {asked} replicas agree, which suffices:")?;
+        write!(f, "active stops, confirmed by {said_by} of {asked} replicas:")?;
         for (target, stops) in *stops {
             if stops.is_empty() {
                 write!(f, "\n  {target}: not stopped")?;
@@ -408,22 +409,19 @@ impl fmt::Display for Ordered {
         let Self { request, operator, height, said_by, asked, root_served_by, targets, .. } = self;
         let when = match height {
             Some(height) => format!("committed at height {height}"),
-            None => "already in effect (`quorate status` shows what is in force)".to_owned(),
+            None => "already in effect (`quorate status` shows the current state)".to_owned(),
         };
-        write!(
-            f,
-            "operator {operator}: {request}: {when}, as {said_by} of {asked} replicas agree, which suffices"
-        )?;
+        write!(f, "operator {operator}: {request}: {when}, confirmed by {said_by} of {asked} replicas")?;
         for TargetLine { target, mode, head, time_ms, signers, .. } in targets {
             let mode = match (mode, request) {
                 (Mode::Act, _) => word(*mode),
-                (Mode::Waiting, OperatorAction::Approve { .. }) => "waiting until the others have approved",
+                (Mode::Waiting, OperatorAction::Approve { .. }) => "waiting for the remaining approvals",
                 (Mode::Waiting, OperatorAction::Reject { .. }) => "waiting for its next plan",
                 (Mode::Hold, OperatorAction::Resume { .. }) => {
-                    "hold until its next plan, or until every stop is lifted"
+                    "resumed; on hold until the next plan, which applies unless another stop remains"
                 }
                 (Mode::Revoked, OperatorAction::Resume { .. }) => {
-                    "revoked until its next plan, or until every stop is lifted"
+                    "resumed; revoked until the next plan, which applies unless another stop remains"
                 }
                 (Mode::Waiting | Mode::Hold | Mode::Revoked, _) => word(*mode),
             };
@@ -436,8 +434,8 @@ impl fmt::Display for Ordered {
         if let Some(served_by) = root_served_by {
             write!(
                 f,
-                "\n  not pinned: the heads verify against the root that {served_by} of {asked} replicas serve; \
-                 --root pins one"
+                "\n  not pinned: the heads were verified against the root that {served_by} of {asked} \
+                 replicas serve; pin a root with --root"
             )?;
         }
         Ok(())

@@ -6,5 +6,5 @@ use quorate_types::Protocol;
 
 pub(crate) fn by_name() -> impl TypedValueParser<Value = Protocol> {
     PossibleValuesParser::new(Protocol::ALL.map(Protocol::name))
-        .try_map(|name| Protocol::named(&name).ok_or("it is none of the possible values"))
+        .try_map(|name| Protocol::named(&name).ok_or("unknown protocol"))
 }

@@ -11,7 +11,7 @@ use quorate_runtime::http::client::{ClientSettings, HttpClient, HttpError};
 
 /// Flags of every command that sends requests
 #[derive(Clone, Debug, Default, clap::Args)]
-#[command(next_help_heading = "Reaching servers")]
+#[command(next_help_heading = "Connection options")]
 pub struct ClientFlags {
     /// CA certificates (PEM) for verifying servers [default: the system's trust store]
     #[arg(long, env = "QUORATE_CA", value_name = "FILE")]
@@ -60,10 +60,10 @@ mod tests {
 
     #[test]
     fn a_token_stays_on_this_machine_or_encrypted() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let path = folder.path().join("token");
-        fs::write(&path, "secret\n").expect("the folder is writable");
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("it is ours");
+        fs::write(&path, "secret\n").expect("the directory is writable");
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("the test owns the file");
         let with_token = ClientFlags { ca: None, token_file: Some(path) };
         let without = ClientFlags::default();
         let code = |flags: &ClientFlags, address: &str| {

@@ -73,7 +73,8 @@ pub(crate) fn other_epochs(roots: &Roots) -> String {
     let given =
         if oldest == newest { format!("epoch {newest}") } else { format!("epochs {oldest} to {newest}") };
     format!(
-        "if it is not of {given}, add each root up to its epoch with --next-root; replicas serve them at /v1/roots/EPOCH"
+        "if the document is not from {given}, add each root up to its epoch with --next-root; replicas \
+         serve them at /v1/roots/EPOCH"
     )
 }
 

@@ -34,8 +34,10 @@ pub(crate) fn sign_into(
 ) -> Result<Envelope, Failure> {
     let own = Digest::of(&root.to_bytes()).to_string();
     if !own.starts_with(fingerprint) {
-        let error = anyhow::anyhow!("the draft gives a root with another fingerprint, {}", spaced(&own));
-        return Err(Failure::refused(error).next("look at what has changed, and compare again"));
+        let error =
+            anyhow::anyhow!("the draft produces a root with a different fingerprint: {}", spaced(&own));
+        return Err(Failure::refused(error)
+            .next("review the changes to the draft, then compare the fingerprint again"));
     }
     if let Some(why) = expired(root) {
         return Err(

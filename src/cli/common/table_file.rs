@@ -31,7 +31,7 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
     };
     let bytes = file.and_then(unpacked).with_context(|| format!("cannot read {name}"))?;
     if bytes.len() as u64 > MAX_BYTES {
-        anyhow::bail!("{name} has more than the {MAX_BYTES} bytes that are allowed; split it");
+        anyhow::bail!("{name} exceeds the limit of {MAX_BYTES} bytes; split it into smaller files");
     }
     Ok(bytes)
 }

@@ -22,11 +22,11 @@ pub(crate) const fn word(mode: Mode) -> &'static str {
 pub(crate) const fn because(reason: Reason) -> &'static str {
     match reason {
         Reason::Threshold => "a threshold",
-        Reason::Absence => "an absence",
-        Reason::Capacity => "a load",
+        Reason::Absence => "missing activity",
+        Reason::Capacity => "the load",
         Reason::Detector => "a detector",
         Reason::Expression => "an expression",
-        Reason::Fallback => "input that was disputed or missing for long",
+        Reason::Fallback => "input that was disputed or missing for too long",
         Reason::Rollback => "a plan that made things worse",
     }
 }
@@ -39,7 +39,7 @@ impl fmt::Display for Awaited<'_> {
         let AwaitedApprovals { needed, of_owner, until_ms, approved_by } = self.0;
         write!(f, "{} of {needed}", approved_by.len())?;
         if *of_owner {
-            f.write_str(", the target's owner among them")?;
+            f.write_str(", including the target's owner")?;
         }
         write!(f, ", until {}", Utc(*until_ms))?;
         let by: Vec<String> =
@@ -56,7 +56,7 @@ pub(crate) fn long_span(text: &str) -> Result<Millis, String> {
         // Limit the duration to 100 years, so that adding it to the current time cannot overflow.
         number.checked_mul(*seconds).filter(|seconds| (1..=100 * 366 * 86_400).contains(seconds))
     });
-    seconds.map(Millis::from_secs).ok_or_else(|| "a span looks like 30m, 12h or 90d".to_owned())
+    seconds.map(Millis::from_secs).ok_or_else(|| "expected a duration such as 30m, 12h or 90d".to_owned())
 }
 
 /// Writes a table with a header row. Each column is as wide as its widest cell.

@@ -23,7 +23,7 @@ Examples:
   quorate debug bundle --out fault-4711 --config replica.toml --log /var/log/quorate.log
   tar czf fault-4711.tar.gz fault-4711
 
-It holds names of series, policies and targets: look through it before you hand it on.";
+The bundle contains the names of series, policies and targets. Review it before you share it.";
 
 /// The paths to fetch from each replica, each with the name of the file that stores the response.
 const QUESTIONS: [(&str, &str); 5] = [
@@ -101,7 +101,7 @@ struct Written {
 
 impl std::fmt::Display for Written {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} files are in {}", self.files, self.folder.display())?;
+        write!(f, "wrote {} files to {}", self.files, self.folder.display())?;
         self.missing.iter().try_for_each(|missing| write!(f, "\n  missing: {missing}"))
     }
 }

@@ -26,10 +26,10 @@ Examples:
   quorate evidence show DIGEST --replica https://10.0.0.1:8100 > evidence.json
   quorate evidence verify evidence.json --root root.json
 
-Evidence proves that a replica's key signed what an honest replica with its journal never signs together. The key \
-may belong to a liar, be in use twice, or have lost its journal: docs/security.md says how to tell.
+Evidence proves that a replica's key signed messages that an honest replica with an intact journal would never sign together. \
+The replica may be malicious, run twice with the same key, or have lost its journal. docs/security.md explains how to find the cause.
 
-Exit codes: 0 done, 1 the replica does not answer or a file cannot be read, 4 the file proves nothing.";
+Exit codes: 0 done, 1 the replica does not respond or a file cannot be read, 4 the evidence is invalid.";
 
 /// Show and verify proofs of replica misbehaviour
 #[derive(Debug, clap::Args)]
@@ -178,12 +178,14 @@ mod tests {
 
     #[test]
     fn a_file_verifies_as_written_and_with_no_byte_changed() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let path = |name: &str| folder.path().join(name);
-        let document = VerifiedEvidence::verify(double_report(1), &committee()).expect("it is").to_json();
-        fs::write(path("root"), verified_root().envelope().to_json()).expect("the folder is writable");
+        let document = VerifiedEvidence::verify(double_report(1), &committee())
+            .expect("the evidence is valid")
+            .to_json();
+        fs::write(path("root"), verified_root().envelope().to_json()).expect("the directory is writable");
         let code = |bytes: &[u8]| {
-            fs::write(path("file"), bytes).expect("the folder is writable");
+            fs::write(path("file"), bytes).expect("the directory is writable");
             let arguments =
                 VerifyArguments { file: path("file"), roots: super::RootFiles::pinned(path("root")) };
             verify(&arguments, Output::default()).map_err(|failure| failure.code())

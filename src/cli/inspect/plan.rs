@@ -23,22 +23,22 @@ use source::{PlanName, Source, fetch};
 const EXAMPLES: &str = "\
 Examples:
   quorate plan list
-      the newest plans of every target
+      list the newest plans of every target
   quorate plan explain 32 --replica http://10.0.0.1:8100
-      what the control cycle 32 saw, and what each policy made of it
+      show the inputs of control cycle 32 and each policy's decision
   quorate plan evidence de52591a --replica http://10.0.0.1:8100 --write evidence.bundle
-      keep what a plan was derived from
+      save the inputs that a plan was derived from
   quorate plan replay --bundle evidence.bundle --plan plan.json
-      compute the plan again, in an empty folder without a network, and compare it to the byte
+      recompute the plan offline from these two files, and compare it byte for byte
   quorate plan approve de52591a --operator-key operator.key --root root.json
-      let agents apply a plan that waits for your approval; `quorate status` lists such plans
+      approve a pending plan so that agents can apply it; `quorate status` lists pending plans
 
-A plan is named by the beginning of its digest, or by its control cycle's number, as `quorate plan list` shows them. A \
-replay proves that these bytes follow from these inputs by the rules; `quorate verify` tells whether a quorum signed \
-them, and so whether a quorum had these inputs. Both together need no replica.
+Identify a plan by a prefix of its digest or by its control cycle number, as shown by `quorate plan list`. A replay proves \
+that the rules produce this plan from these inputs. `quorate verify` proves that a quorum signed the plan, and therefore had \
+these inputs. Neither check needs a replica.
 
-Exit codes: 0 done, 1 the replica does not answer or a file cannot be read, 4 the plan does not follow from the \
-bundle, or the operator's word is refused.";
+Exit codes: 0 done, 1 the replica does not respond or a file cannot be read, 4 the plan does not follow from the \
+bundle, or the approval or rejection is refused.";
 
 /// List, explain, replay, approve or reject plans
 #[derive(Debug, clap::Args)]

@@ -36,16 +36,16 @@ Examples:
   quorate plan list -o jsonl | jq 'select(.event == \"target\") | {target, mode}'
   quorate plan list -o jsonl | jq 'select(.event == \"plan\") | .desired'
 
-Each target's plans, oldest first, and before them its mode as the newest head shows it: act (agents may apply the \
-newest plan), hold (they apply nothing new) or revoked (the newest plan is withdrawn). Who stopped a target is the \
-replica's word; `quorate status` shows it for all replicas.
+For each target, the output shows its mode from the newest head, then its plans, oldest first. The mode is act (agents may apply the \
+newest plan), hold (agents apply nothing new) or revoked (the newest plan is withdrawn). The operators who stopped a target are \
+reported by this replica alone; `quorate status` queries all replicas.
 
 Older plans come from the replica's database. If it cannot serve them, a line reports that they are unavailable (the \
 event plans_unavailable with -o jsonl).
 
-Without --root nothing is verified: a replica could show what it likes. `quorate verify` checks one plan.
+Without --root nothing is verified, so a faulty replica could return anything. `quorate verify` checks one plan.
 
-Exit codes: 0 done, 1 the replica does not answer, 4 with --root: a plan or a head is not certified.";
+Exit codes: 0 done, 1 the replica does not respond, 4 with --root: a plan or a head is not certified.";
 
 /// List the logged plans that a replica serves
 #[derive(Debug, clap::Args)]
@@ -79,7 +79,7 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
     if let Some(wanted) = &arguments.target {
         targets.retain(|status| status.target == *wanted);
         if targets.is_empty() {
-            return Err(Failure::failed(anyhow::anyhow!("{url} knows no target {wanted}")));
+            return Err(Failure::failed(anyhow::anyhow!("{url} has no target named {wanted}")));
         }
     }
     let heads = replica.heads().await?;
@@ -105,7 +105,7 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
             let line = Line::of(envelope, roots.as_ref())?;
             if line.plan.target != *target {
                 return Err(Failure::refused(anyhow::anyhow!(
-                    "{url} serves a plan for {} as one for {target}",
+                    "{url} returned a plan for {} when asked for the plans of {target}",
                     line.plan.target
                 )));
             }
@@ -239,8 +239,9 @@ impl Line {
                 is_of_earlier_epoch: committee.epoch() < roots.newest().committee().epoch(),
             });
         }
-        let plan = from_strict_json(envelope.unverified_body())
-            .map_err(|error| Failure::failed(anyhow::anyhow!("the replica serves no plan: {error}")))?;
+        let plan = from_strict_json(envelope.unverified_body()).map_err(|error| {
+            Failure::failed(anyhow::anyhow!("the replica returned an invalid plan: {error}"))
+        })?;
         Ok(Self {
             plan,
             digest: Digest::of(envelope.unverified_body()),
@@ -312,7 +313,7 @@ mod tests {
         let few = Envelope::from_json(&few).expect("it is an envelope");
         let refused = Line::of(few, Some(&super::Roots::new(verified_root())))
             .err()
-            .expect("two of four do not decide");
+            .expect("two of four signatures are not a quorum");
         assert_eq!(refused.code(), ExitCode::Refused);
     }
 
@@ -362,7 +363,8 @@ mod tests {
         let replica = serve(serving(vec![serde_json::from_slice(&few).expect("it is JSON")])).await;
         let root = Some(root.path().to_owned());
         let arguments = Arguments { replica, target: None, limit: 2, root, reach: ClientFlags::default() };
-        let refused = run(arguments, Output::default()).await.expect_err("two of four do not decide");
+        let refused =
+            run(arguments, Output::default()).await.expect_err("two of four signatures are not a quorum");
         assert_eq!(refused.code(), ExitCode::Refused);
     }
 
@@ -388,7 +390,7 @@ mod tests {
         let target = plan().target;
         let arguments =
             Arguments { replica, target: Some(target), limit: 2, root: None, reach: ClientFlags::default() };
-        let code = run(arguments, Output::default()).await.expect("it is shown");
+        let code = run(arguments, Output::default()).await.expect("the plans are listed");
         assert_eq!(code, ExitCode::Done);
     }
 }

@@ -28,11 +28,11 @@ Examples:
   quorate status --replica http://10.0.0.1:8100 --replica http://10.0.0.2:8100
   quorate status -o jsonl | jq 'select(.ready | not)'
 
-The first line says how much works: full, degraded (without what), blind (no series come, or too few replicas receive them), holding (nothing new is \
-certified).
+The first line shows the overall health: full, degraded (followed by what is unavailable), blind (no series arrive, or too few \
+replicas receive them) or holding (nothing new is certified).
 
-Exit codes: 0 everything works, no replica raises an alarm and nothing is proven of any, 3 at least one answers but \
-not all is well, 1 none answers.";
+Exit codes: 0 fully healthy, with no alarms and no evidence against any replica, 3 at least one replica responds but \
+there is a problem, 1 no replica responds.";
 
 /// The polling interval for `--wait-ready`.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
@@ -104,7 +104,7 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
     let is_late = |line: &&Line| arguments.wait_whole.is_some() && !line.is_whole();
     if let Some(Line { url, .. }) = lines.iter().find(is_late).filter(|_| verdict == ExitCode::Done) {
         output.say(format_args!(
-            "{url} has not reported a whole window yet: wait before you restart another replica"
+            "{url} has not reported a complete window yet: wait before you restart another replica"
         ))?;
         return Ok(ExitCode::Degraded);
     }
@@ -265,14 +265,15 @@ mod tests {
             "r0: the token relay expired on 1970-01-01 00:16:40.500 UTC\n",
             "checkpoint at height 512 (state 0000000000000000) (only r0)\n",
             "r0's database does not hold heights 1 to 512",
-            "policies: 0 (df3f6198..) of the genesis\n",
+            "policies: 0 (df3f6198..) from the genesis\n",
             "found by scheduler-silent: absence since 1970-01-01 00:16:00.000 UTC: no activity for longer than 30 s\n",
             "target pool: plan 4 (0000000000000000), act\n",
-            "target pool: its series have contradicted its agent since 1970-01-01 00:00:01.000 UTC; nothing is planned",
+            "target pool: its telemetry has contradicted its agent's reports since 1970-01-01 \
+             00:00:01.000 UTC; planning is paused",
             "policy mistyped is idle: it has not read a value yet\n",
             "plans of backlog for pool: 3 helped, 1 did not, 2 inconclusive\n",
             "advice of backlog for pool: 3 slots -> 6 slots since cycle 6; not followed, 4 regretted, 1 needless, 2 unknown",
-            "1 of 3 replicas asked are ready; the quorum is 3 of 4",
+            "1 of 3 queried replicas are ready; the quorum is 3 of 4",
         ] {
             assert!(table.contains(part), "{part} is missing in\n{table}");
         }
@@ -319,12 +320,15 @@ mod tests {
         };
         let lines =
             [line(Ok(StatusSnapshot { edges: vec![edge], ..snapshot() })), line(Err("gone".to_owned()))];
-        let expected = "r0 -> r1: up\nr0 -> r2: up\nr0 -> r3: away\n\
-            r0 -> database: away since 1970-01-01 00:00:01.000 UTC; 3 of 9 attempts failed, the last one because the database does not \
-            answer; next try 1970-01-01 00:00:06.000 UTC\nhttp://127.0.0.1:1: gone";
+        let expected = "r0 -> r1: up\nr0 -> r2: up\nr0 -> r3: down\nr0 -> database: away since 1970-01-01 \
+             00:00:01.000 UTC; 3 of 9 attempts failed, last error: the database does not answer; next \
+             retry at 1970-01-01 00:00:06.000 UTC\nhttp://127.0.0.1:1: gone";
         assert_eq!(Edges(&lines, &[]).to_string(), expected);
         let neighbour = |said: &str| {
-            ("http://127.0.0.1:2".to_owned(), Ok(serde_json::from_str(said).expect("it is one")))
+            (
+                "http://127.0.0.1:2".to_owned(),
+                Ok(serde_json::from_str(said).expect("the status is valid JSON")),
+            )
         };
         let engine = r#"{"name":"engine","state":"up","since_ms":null,"trouble":null,"next_try_ms":null,"attempts":2,"failures":0}"#;
         let asked = [

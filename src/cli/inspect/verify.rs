@@ -24,8 +24,8 @@ Examples:
   quorate verify --root root.json --plan plan.json --head head.json -o jsonl
   quorate verify --root root.json --next-root root-2.json --next-root root-3.json --plan plan.json
 
-The root decides everything: get it by hand from the owners, not from whoever gave you the plan. Whether the plan's \
-time has come is not judged; its times are shown. examples/verify.py does the same.";
+All trust comes from the root: get it directly from the owners, not from the source of the plan. The plan's validity \
+period is printed but not checked. examples/verify.py performs the same checks.";
 
 /// Verify a plan against a root, offline
 #[derive(Debug, clap::Args)]
@@ -148,7 +148,7 @@ impl fmt::Display for Report {
             writeln!(f, "             {keyid:?} of {owner}")?;
         }
         writeln!(f, "  changes    {} to {}", self.before, self.desired)?;
-        writeln!(f, "  taken back to {}", self.rollback)?;
+        writeln!(f, "  rollback   {}", self.rollback)?;
         writeln!(f, "  issued     {}", Utc(self.issued_at))?;
         writeln!(f, "  from       {}", Utc(self.not_before))?;
         writeln!(f, "  until      {}", Utc(self.expires_at))?;
@@ -198,9 +198,9 @@ mod tests {
 
     #[test]
     fn exit_codes_tell_refused_from_unreadable() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let path = |name: &str| folder.path().join(name);
-        fs::write(path("root"), verified_root().envelope().to_json()).expect("the folder is writable");
+        fs::write(path("root"), verified_root().envelope().to_json()).expect("the directory is writable");
         fs::write(path("plan"), certified_plan(&plan()).envelope().to_json()).expect("it is writable");
         fs::write(path("few"), seal(PLAN_TYPE, plan().to_bytes(), &replica_keys()[..2]))
             .expect("it is writable");
@@ -220,7 +220,7 @@ mod tests {
                 run(&arguments, Output::default()).expect_err("it is not an envelope").to_string()
             });
             for told in [of_root, of_plan] {
-                assert_eq!(told.matches("malformed").count(), 1, "its cause is told once: {told}");
+                assert_eq!(told.matches("malformed").count(), 1, "the cause is printed once: {told}");
             }
         }
         assert_eq!(code("plan"), ExitCode::Done);

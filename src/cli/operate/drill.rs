@@ -27,10 +27,10 @@ Examples:
   quorate drill cut-links r2 --to r0 --operator-key operator.key
   quorate drill end --operator-key operator.key
 
-A replica takes part only if an operator of its own owner has signed. A drill begins only while all replicas work, and ends as \
-soon as another one fails. Ctrl-C ends it too. The report compares it with the five minutes before.
+A replica takes part only if an operator of its owner has signed. A drill starts only if all replicas are healthy, and stops as \
+soon as another replica fails. Ctrl-C also stops it. The report compares the drill with the five minutes before it.
 
-Exit codes: 0 it ran its time or waits for other owners, 1 the replicas do not answer, 3 it ended early, 4 refused.";
+Exit codes: 0 completed or waiting for other owners, 1 the replicas do not respond, 3 ended early, 4 refused.";
 
 /// Inject a temporary fault and measure its impact
 #[derive(Debug, clap::Args)]
@@ -86,7 +86,7 @@ struct Slowed {
 }
 
 fn span(text: &str) -> Result<Millis, &'static str> {
-    parse_span(text).ok_or("a span looks like 200ms, 30s or 2m")
+    parse_span(text).ok_or("expected a duration such as 200ms, 30s or 2m")
 }
 
 /// Starts the drill, waits for it to end and prints the report.
@@ -123,7 +123,8 @@ pub(crate) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode
         return Ok(ExitCode::Done);
     }
     output.say(format_args!(
-        "the report follows a window or two after {}; Ctrl-C ends the drill now",
+        "the drill runs for {}, and the report follows one or two windows later; Ctrl-C ends the drill \
+         now",
         span_text(lasts)
     ))?;
     session.replicas.client =
@@ -197,21 +198,21 @@ impl fmt::Display for Report {
                 both(|pace| Some(pace.plans_lost)),
             ]
         };
-        writeln!(f, "before the drill -> during it, as each replica saw it:")?;
+        writeln!(f, "before the drill -> during the drill, as measured by each replica:")?;
         let heading = [
             "REPLICA",
             "SECONDS",
             "COMMANDS/MIN",
             "COMMIT P99 MS",
-            "TO A CYCLE MS",
-            "TO A PLAN MS",
+            "CYCLE P50 MS",
+            "PLAN P50 MS",
             "PLANS",
             "LOST",
         ];
         write_table(f, &heading, self.measured.iter().map(row))?;
         if let Some((replica, why)) = self.ended_for() {
-            writeln!(f, "{replica} stopped its trouble early, because {why}")?;
+            writeln!(f, "{replica} stopped injecting the fault early, because {why}")?;
         }
-        self.end.as_ref().map_or(Ok(()), |end| write!(f, "the drill is over: {end}"))
+        self.end.as_ref().map_or(Ok(()), |end| write!(f, "drill ended: {end}"))
     }
 }

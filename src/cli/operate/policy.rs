@@ -32,18 +32,18 @@ use quorate_types::{Digest, UnixMillis, Utc};
 const EXAMPLES: &str = "\
 Examples:
   quorate policy show > policy.toml
-      the policy file of what is in force: change it, then
+      save the active policies to a file that you can edit
   quorate policy check policy.toml --replica http://10.0.0.1:8100
-      is it correct, and does the cluster know the series that it names
+      validate the file, and check that the cluster receives the series it refers to
   quorate policy diff policy.toml
-      what would change, key by key, and who has signed for it
+      list the changes key by key, and who has signed them
   quorate policy apply policy.toml --operator-key operator.key
-      sign for it; it is in force once operators of enough owners have done the same
+      sign the change; it takes effect once operators of enough owners have signed
 
-A file may change policies, targets with their limits, sources' owners, and times. window, series_limit and \
-checkpoint_interval change with an epoch: `quorate cluster propose`.
+A policy file can change policies, targets and their limits, source owners, and timing parameters. Changing window, series_limit or \
+checkpoint_interval needs a new epoch: see `quorate cluster propose`.
 
-Exit codes: 0 done, 1 replicas do not answer or do not agree, 4 refused, 78 the file is wrong.";
+Exit codes: 0 done, 1 the replicas do not respond or do not agree, 4 refused, 78 the file is invalid.";
 
 /// Show the active policies, or change them together with other owners
 #[derive(Debug, clap::Args)]
@@ -142,7 +142,7 @@ async fn apply(arguments: ApplyArguments, output: Output) -> Result<ExitCode, Fa
     let wanted = if is_changed { Wanted::new(&file, &served)? } else { wanted };
     let progress = PolicyProgress::new(&wanted, &served, &session.replicas.root);
     if is_changed && !progress.in_force {
-        let error = anyhow::anyhow!("other policies came into force meanwhile");
+        let error = anyhow::anyhow!("a different policy change took effect in the meantime");
         return Err(Failure::refused(error).next("compare again with `quorate policy diff FILE`"));
     }
     output.event(&PolicyProgress { changes: None, coverage: None, ..progress })?;
@@ -199,23 +199,28 @@ impl Wanted {
         let in_force = series::served_genesis(served)?;
         let is_first = !in_force.rules.reconfigures_within_an_epoch();
         let fixed = if is_first {
-            "times, targets and their limits change with the root only; begin with what `quorate policy show` prints"
+            "changing timing parameters, targets or their limits needs a new root; start from the \
+             output of `quorate policy show`"
         } else {
-            "this changes only with a new epoch: `quorate cluster propose --help`"
+            "this change needs a new epoch: `quorate cluster propose --help`"
         };
         let unknown = file.targets().find(|target| is_first && in_force.target(target).is_none());
         if let Some(unknown) = unknown {
             return Err(Failure::refused(anyhow::anyhow!("there is no target {unknown}")).next(fixed));
         }
         let genesis = file.genesis_beside(&in_force).map_err(|error| {
-            let next = "a new target needs `owner`, and as `agent` the public key that `quorate key new` makes where its agent runs";
+            let next = "a new target needs `owner` and `agent`; set `agent` to the public key that `quorate key \
+                 new` creates on the agent's machine";
             Failure::configuration(error).next(next)
         })?;
         genesis.check().map_err(Failure::refused)?;
         let diff = PolicyDiff::between(&in_force, &genesis);
         if !diff.fixed.is_empty() {
             let fixed_lines: Vec<String> = diff.fixed.iter().map(ToString::to_string).collect();
-            let error = anyhow::anyhow!("the file changes more than it can:\n{}", fixed_lines.join("\n"));
+            let error = anyhow::anyhow!(
+                "the file changes settings that a policy update cannot change:\n{}",
+                fixed_lines.join("\n")
+            );
             return Err(Failure::refused(error).next(fixed));
         }
         let targets = TargetChange::between(&in_force.targets, &genesis.targets);
@@ -347,12 +352,12 @@ impl fmt::Display for PolicyProgress {
         }
         let signers = signed_by.join(", ");
         match (in_force, signed_by.is_empty()) {
-            (true, true) => write!(f, "in force, with the policies of the genesis ({policies:?})"),
+            (true, true) => write!(f, "in force, with the policies from the genesis ({policies:?})"),
             (true, false) => write!(f, "these policies ({policies:?}) are in force, signed by {signers}"),
-            (false, true) => write!(f, "nobody has signed for these policies ({policies:?})"),
+            (false, true) => write!(f, "no operator has signed these policies yet ({policies:?})"),
             (false, false) => {
                 let until = until_ms.map_or_else(String::new, |until| format!(", until {}", Utc(until)));
-                write!(f, "signed for these policies ({policies:?}): {signers}{until}")
+                write!(f, "these policies ({policies:?}) are signed by {signers}{until}")
             }
         }?;
         if *in_force {
@@ -369,7 +374,7 @@ impl fmt::Display for PolicyProgress {
         }
         write!(
             f,
-            "\n  among them must be the owners of the targets and sources that change: {}",
+            "\n  the signers must include the owners of the changed targets and sources: {}",
             must_sign.join(", ")
         )
     }

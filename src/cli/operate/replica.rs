@@ -27,17 +27,18 @@ use quorate_types::{Millis, ReplicaIndex, Sensitivity};
 const EXAMPLES: &str = "\
 Examples:
   quorate replica list
-      all replicas, the lowest standing first; the threat level; who reaches whom
+      list all replicas, lowest standing first, with the threat level and connectivity
   quorate replica show r2 --out case.json
-      everything observed and proven of r2, and the document that f+1 replicas have signed
+      show all observations and evidence about r2, and save them, signed by f+1 replicas
   quorate replica verify case.json --root root.json
   quorate replica set --respond on --operator-key operator.key
-      responses take effect, once operators of enough owners have signed the same
+      vote to enforce responses; applies once operators of enough owners vote the same way
   quorate replica lift r2 --operator-key operator.key
 
 docs/conduct.md explains patterns, standing and responses.
 
-Exit codes: 0 done, 1 the replicas do not answer or agree, 3 `list` shows a response or a broken link, 4 refused.";
+Exit codes: 0 success, 1 the replicas are unreachable or disagree, 3 `list` found a response to misbehaviour or a \
+broken link, 4 refused.";
 
 /// Inspect the behaviour of replicas and vote on responses to misbehaviour
 #[derive(Debug, clap::Args)]
@@ -215,7 +216,7 @@ async fn second(
     let (overview, _) = session.replicas.conduct(|_| true).await?;
     let motion = motion(overview.settings);
     if matches!(motion, Motion::Settings { .. }) {
-        output.say(format_args!("in force: {}", overview.settings))?;
+        output.say(format_args!("current settings: {}", overview.settings))?;
     }
     let (request, open) = session.second(motion.clone()).await?;
     output.event(&Seconded::of(motion, request, open))?;

@@ -19,15 +19,15 @@ Examples:
   quorate resume --target airflow/extract_pool --operator-key operator.key
   quorate resume --all --operator-key operator.key
 
-Shows first which stops are in force, as f+1 replicas say, and names them in the signed request: a stop that comes \
-later is not lifted by it. Lifts this operator's stops; an operator of the target's owner lifts everybody's. The \
-plan that was newest at the stop stays on hold: the next one is applied.
+The command first shows the active stops, as confirmed by f+1 replicas. The signed request lists them, so it cannot \
+lift a stop that is issued later. An operator can lift their own stops, and an operator of the target's owner can \
+lift all stops. The plan that was newest at the time of the stop stays on hold; the next plan is applied.
 
-Under rules 3 an operator of the target's owner can also resume a target that is not stopped. That ends its backoff, its \
-conflict with another controller, or the halt of a template that names it.
+Under rules version 3, an operator of the target's owner can also resume a target that is not stopped. This clears \
+its backoff, its conflict with another controller, or the halt of a template that covers it.
 
-Exit codes: 0 committed, with the certified head's mode for each target; 1 nobody took it or its head did not come \
-in time; 4 the key or the request is refused.";
+Exit codes: 0 committed (prints each target's mode from the certified head), 1 no replica accepted the request or \
+the head did not arrive in time, 4 the key or the request was refused.";
 
 /// Resume stopped targets, so that their next plans are applied
 #[derive(Debug, clap::Args)]

@@ -16,16 +16,15 @@ Examples:
   quorate stop --target airflow/extract_pool --operator-key operator.key
   quorate stop --all --revoke --operator-key operator.key
 
-The request goes to every replica, again to those that cannot take it at once, until f+1 replicas say that it is \
-committed and a head that a quorum signed shows it. With --root that head is verified against the root in the file. \
-Without, the root is the one that more than half of the given replicas serve: fewer can neither fake nor prevent a \
-stop, so name all replicas.
+The request is sent to every replica, with retries, until f+1 replicas report it as committed and a head signed by \
+a quorum shows the stop. With --root, the head is verified against that file. Otherwise the command uses the root \
+that a majority of the given replicas serve. A minority can neither fake nor prevent a stop, so list all replicas.
 
-Any operator may stop any target. Agents then apply nothing new; what is applied stays. Nothing is planned for the \
-target until `quorate resume`, by the operator who stopped it or by one of the target's owner.
+Any operator may stop any target. Its agents then apply no new plans, and earlier changes stay in place. No plans \
+are made for the target until the operator who stopped it, or an operator of its owner, runs `quorate resume`.
 
-Exit codes: 0 a certified head shows the stop, 1 nobody took it or its head did not come in time, 3 it was resumed \
-meanwhile, 4 the key or the request is refused.";
+Exit codes: 0 a certified head shows the stop, 1 no replica accepted the request or the head did not arrive in time, \
+3 the target was resumed in the meantime, 4 the key or the request was refused.";
 
 /// Stop targets, so that their agents apply no new plans
 #[derive(Debug, clap::Args)]

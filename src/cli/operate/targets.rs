@@ -31,14 +31,15 @@ const EXAMPLES: &str = "\
 Examples:
   quorate targets discover airflow policy.toml --url https://airflow.example \\
       --user quorate --password-file password
-      which DAGs and pools the file lacks, and which of its own are gone
+      show the DAGs and pools missing from the file, and the targets that no longer exist
   quorate targets discover kubernetes policy.toml --url https://10.0.0.1:6443 \\
       --engine-token-file token --engine-ca ca.crt --namespace data --write
-      change the file; operators then sign it with `quorate policy apply`
+      update the file; operators then sign it with `quorate policy apply`
 
-New targets begin in shadow: policies only advise for them until you delete `mode = \"shadow\"` from their rows.
+New targets start in shadow mode: policies only give advice for them until you delete `mode = \"shadow\"` from their rows.
 
-Exit codes: 0 done, 1 the engine gives no whole list, 2 usage, 4 most targets would be removed, 78 the file is or would be wrong.";
+Exit codes: 0 success, 1 the engine did not return a complete list, 2 usage error, 4 most targets would be removed, \
+78 the file is invalid or would become invalid.";
 
 /// Find targets in Airflow, Prefect, Dagster or Kubernetes
 #[derive(Debug, clap::Args)]
@@ -92,7 +93,7 @@ struct Discover {
 }
 
 #[derive(Debug, clap::Args)]
-#[command(next_help_heading = "Reaching the engine")]
+#[command(next_help_heading = "Engine connection")]
 struct Access {
     /// URL of the engine's API server
     #[arg(long, value_name = "URL")]
@@ -130,7 +131,7 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
     let listings = listed.map_err(unlisted)?;
     if listings.is_empty() {
         let error = anyhow!(
-            "--only takes whole names of targets, and these begin with {}/ and their kind",
+            "--only must match full target names, which start with {}/ followed by the kind of target",
             asked.prefix()
         );
         return Err(Failure::usage(error).next("`quorate targets discover --help` lists the names"));
@@ -149,8 +150,8 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
         loses_most |= proposal.removed.len() > proposal.unchanged;
         text = proposal.text;
         after = PolicyFile::parse(&file, &text).map_err(|error| {
-            Failure::configuration(anyhow!("{file} would be wrong with these targets: {}", error.message()))
-                .next("change the file, or leave targets out with --except PATTERN")
+            Failure::configuration(anyhow!("{file} would be invalid with these targets: {}", error.message()))
+                .next("edit the file, or exclude targets with --except PATTERN")
         })?;
     }
     let coverage = Coverage::of(after.outline(), Some(before.outline()));
@@ -163,9 +164,10 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
         output.say(format_args!("nothing was changed; --write changes {file}"))?;
     } else if loses_most && !asked.force {
         return Err(Failure::refused(anyhow!(
-            "the engine lacks most of the file's targets of a kind, so nothing was written"
+            "nothing was written, because most of the file's targets of one kind were not found in the \
+             engine"
         ))
-        .next("check --url and what this login may see; if they are gone, add --force"));
+        .next("check --url and this login's permissions; if the targets really were deleted, add --force"));
     } else {
         let written = fs::canonicalize(&asked.file).and_then(|path| {
             let permissions = fs::metadata(&path)?.permissions();
@@ -222,8 +224,8 @@ impl Access {
             return Ok(api);
         };
         if !self.in_clear && !is_confidential(&self.url) {
-            return Err(Failure::usage(anyhow!("the login would go to {} unencrypted", self.url))
-                .next("use https://, or --allow-http if the network between is trusted"));
+            return Err(Failure::usage(anyhow!("the credentials would be sent to {} unencrypted", self.url))
+                .next("use https://, or pass --allow-http if you trust the network"));
         }
         let secret = SecretSource::File(file.clone()).read().map_err(Failure::configuration)?;
         api.log_in(self.user.as_deref(), secret).await.map_err(unlisted)?;

@@ -23,36 +23,37 @@ mod wrap;
 const EXAMPLES: &str = "\
 Examples:
   quorate dev
-      four replicas; Ctrl-C ends them, the same command resumes them
+      start four replicas; Ctrl-C stops them, and the same command resumes them
   quorate dev --data-dir /var/tmp/seven --replicas 7 --base-port 7300 --otlp-port 4320
-      a second cluster beside it
+      start a second cluster alongside the first
   quorate dev --data-dir /var/tmp/demo --speed 20 &
   quorate replay-otlp examples/airflow-incident.otlp.gz --speed 20 \\
       --to http://127.0.0.1:4318
-      a recorded incident, twenty times as fast, and the plan that follows from it
+      replay a recorded incident at 20x speed and see the resulting plan
   quorate dev --database-url 'postgres://me@localhost/quorate_{replica}'
-      the replicas' databases in a Postgres of yours
+      use your own Postgres server for the replicas' databases
 
-Engines post OTLP over HTTP to http://127.0.0.1:4318. While it runs, in another terminal: quorate status, quorate \
-plans.
+Send OTLP over HTTP to http://127.0.0.1:4318. To inspect the running cluster, use `quorate status` and \
+`quorate plan list` in another terminal.
 
-How many replicas: of n, f = (n-1)/3 rounded down may fail or lie.
+A cluster of n replicas tolerates f = (n-1)/3 faulty or malicious replicas, rounded down:
   1 to 3: none   4 to 6: one   7 to 9: two   10 to 12: three   13: four
 
-What lies in DIR:
-  dev.json root.json genesis.toml   what the cluster is; agents trust the root
-  replicas/ agents/ relay/          journals, keys, databases' URLs, documents
-  agent/                            instead of agents/ beyond 16 targets: one for all
+Contents of DIR:
+  dev.json root.json genesis.toml   the cluster's definition; agents trust the root
+  replicas/ agents/ relay/          journals, keys, database URLs, documents
+  agent/                            one shared agent; replaces agents/ above 16 targets
   owners/ operators/                keys that sign roots, stops and policies
   postgres/ logs/ events.jsonl      private Postgres, logs, every event
 
-A start resumes whatever ended the last one: Ctrl-C, kill -9, a power cut, also in the middle of founding. Replicas \
-and speed stay as they were founded; policies change by `quorate policy apply`; ports and databases may change. To \
-begin anew, take another --data-dir or delete DIR. One party holds all keys here: it is for trying and testing only.
+The cluster resumes after any kind of stop (Ctrl-C, kill -9, power loss), even during its creation. The number of \
+replicas and the speed are fixed at creation. Ports and databases may change between runs. Change policies with \
+`quorate policy apply`. To start over, use another --data-dir or delete DIR. All keys are stored on this machine, so \
+use it only for evaluation and testing.
 
-Ctrl-C once ends everything in order, twice at once.
-Exit codes: 0 ended as asked, 1 failed, 2 usage (also flags that contradict DIR), 4 refused (DIR is of another \
-version, or not as it was founded), 78 wrong policies.";
+Press Ctrl-C once to shut down gracefully, or twice to stop immediately.
+Exit codes: 0 shut down on request, 1 failed, 2 usage error (including flags that conflict with DIR), 4 refused (DIR \
+is from another version or was altered after creation), 78 invalid policies.";
 
 /// Run a local development cluster with replicas, Postgres, a relay and agents
 #[derive(Debug, clap::Args)]
@@ -113,8 +114,8 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
         } => Ok(ExitCode::Done),
         // Dropping the cluster here kills all child processes. Postgres exits by itself.
         () = until(&mut again, AskedToEnd::Twice) => {
-            let error = anyhow::anyhow!("ended at once: replicas were killed, as a power cut would");
-            Err(Failure::failed(error).next("start it again with the same --data-dir: nothing agreed is lost"))
+            let error = anyhow::anyhow!("forced shutdown: replicas were killed, as in a power failure");
+            Err(Failure::failed(error).next("start it again with the same --data-dir; no committed data was lost"))
         }
     };
     telemetry.shutdown().await;

@@ -36,18 +36,18 @@ Examples:
       OTEL_EXPORTER_OTLP_ENDPOINT=http://127.0.0.1:4318 then reaches all three replicas
   quorate relay --queue /var/lib/quorate/relay \\
       --to r0=http://10.0.0.1:8101 --to r1=http://10.0.1.1:8101
-      replicas by name: the queue knows them by it when an address changes
+      name the replicas, so that their queued requests survive an address change
   curl http://127.0.0.1:4318/v1/status
-      what waits for each replica; /metrics, /readyz and /livez are there too
+      show each replica's backlog; /metrics, /readyz and /livez are also served
 
-An answer of 200 says that a body is durable in the queue for every replica. It is sent until the replica has \
-answered, also after a crash of the relay; resends are counted once by replicas. What is dropped, because it became \
-too old or the queue is full, is counted for each replica.
+Status 200 means that the request is durably queued for every replica. The relay retries until the replica \
+responds, even after a relay crash, and replicas count duplicates only once. Requests are dropped when they expire \
+or the queue is full, and drops are counted per replica.
 
-Clients take turns, so that a flood delays only whoever sends it. A client is known by its token or, without tokens, \
-by the source that it names.
+Clients are served in turn, so a flood delays only the client that sends it. A client is identified by its token or, \
+if tokens are not used, by its source name.
 
-What waits for a replica that is no longer named is dropped at the next start.";
+If you remove a replica from --to, its queued requests are dropped at the next start.";
 
 /// Forward telemetry to every replica, queueing it on disk for those that are down
 #[derive(Debug, clap::Args)]
@@ -173,19 +173,19 @@ fn warn_of(recovery: &Recovery) {
         tracing::info!(
             target: LOG_TARGET,
             bytes,
-            "an unfinished write at the queue's end was cut off; nothing in it was acknowledged"
+            "truncated an incomplete write at the end of the queue; none of it had been acknowledged"
         );
     }
     for damage in &recovery.damage {
-        tracing::warn!(target: LOG_TARGET, %damage, "the queue is damaged; what can be read is sent");
+        tracing::warn!(target: LOG_TARGET, %damage, "the queue is corrupt; the readable requests will still be sent");
     }
     if !recovery.damage.is_empty() {
-        tracing::warn!(target: LOG_TARGET, bodies = recovery.lost_bodies, "bodies are lost to damage");
+        tracing::warn!(target: LOG_TARGET, bodies = recovery.lost_bodies, "queued requests were lost to corruption");
     }
     for (replica, bodies) in &recovery.forgotten {
         tracing::warn!(
             target: LOG_TARGET,
-            replica, bodies, "the replica is no longer named; dropped what was waiting for it"
+            replica, bodies, "the replica is no longer listed in --to; dropped its queued requests"
         );
     }
 }
@@ -217,11 +217,11 @@ impl fmt::Display for Listening {
         let Self { address, scheme, replicas, queue, waiting } = self;
         write!(
             f,
-            "relay: {scheme}://{address} forwards to {replicas} replicas, its queue in {}",
+            "relay: {scheme}://{address} forwards to {replicas} replicas, with its queue in {}",
             queue.display()
         )?;
         if *waiting > 0 {
-            write!(f, "; {waiting} bodies from before are sent now")?;
+            write!(f, "; sending {waiting} requests queued by the previous run")?;
         }
         Ok(())
     }
@@ -237,11 +237,13 @@ struct Ended {
 impl fmt::Display for Ended {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ReplicaStatus { name, sent, refused, dropped, lag, .. } = &self.replica;
-        write!(f, "relay: {name} took {sent}, refused {refused}, never got {}", dropped.total())?;
+        write!(f, "relay: {name} accepted {sent}, refused {refused}, never received {}", dropped.total())?;
         match lag.bodies {
             0 => Ok(()),
-            1 => write!(f, "; 1 body waits for {name}; it is sent at the next start"),
-            bodies => write!(f, "; {bodies} bodies wait for {name}; they are sent at the next start"),
+            1 => write!(f, "; 1 request is queued for {name} and will be sent at the next start"),
+            bodies => {
+                write!(f, "; {bodies} requests are queued for {name} and will be sent at the next start")
+            }
         }
     }
 }
@@ -268,7 +270,7 @@ mod tests {
             ("r0=127.0.0.1:8101", "expected an address"),
             ("ftp://127.0.0.1", "expected an address"),
         ] {
-            let refused = replica(text).expect_err("it is none");
+            let refused = replica(text).expect_err("the replica argument is invalid");
             assert!(refused.contains(told), "{text}: {refused}");
         }
     }

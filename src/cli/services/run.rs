@@ -20,8 +20,8 @@ Examples:
   quorate run --config replicas/r0/replica.toml
   quorate run --config replica.toml --http 127.0.0.1:8200 -o jsonl
 
-Every flag can also stand in the environment or in the file; `quorate config example --replica` explains them. \
-Events go to standard output, the log to standard error.";
+Every flag can also be set in the environment or in the configuration file; `quorate config example --replica` \
+explains them. Events go to standard output and logs to standard error.";
 
 /// Run one replica
 #[derive(Debug, clap::Args)]
@@ -60,7 +60,7 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
         Err(left) => return refuse_start(left, &config, end).await,
         Ok(Participation::Member(membership)) => *membership,
         Ok(Participation::Appointed(appointment)) => {
-            output.say("waiting until the epoch begins in which this replica takes part")?;
+            output.say("waiting for this replica's first epoch to start")?;
             tell_ready();
             tokio::select! {
                 begun = appointment.begins() => begun.map_err(failure)?,
@@ -136,7 +136,7 @@ fn tell_changes(running: &ReplicaConfig, flags: &ReplicaFlags) {
         Ok(now) => match running.differences(&now).as_slice() {
             [] => {}
             changed => tracing::warn!(
-                target: LOG_TARGET, "restart this replica to use what has changed: {}", changed.join(", ")
+                target: LOG_TARGET, "restart this replica to apply the changed settings: {}", changed.join(", ")
             ),
         },
         Err(error) => {
@@ -162,27 +162,28 @@ pub(crate) fn failure(error: ReplicaError) -> Failure {
         | ReplicaError::NotYet
         | ReplicaError::NotClosed { .. }
         | ReplicaError::Ending { .. } => Failure::refused(error),
-        ReplicaError::Start(StartError::Journal { error: HistoryError::Journal(OpenError::Disk(_)), .. }) | ReplicaError::Journal(_) => {
-            Failure::failed(error).next(
-                "make room on the disk, or repair it, and start again; nothing that left this replica depends on what \
-                 was not written",
-            )
-        }
+        ReplicaError::Start(StartError::Journal {
+            error: HistoryError::Journal(OpenError::Disk(_)), ..
+        })
+        | ReplicaError::Journal(_) => Failure::failed(error).next(
+            "free disk space or repair the disk, then restart; no message that this replica sent \
+                 depends on the failed write",
+        ),
         ReplicaError::Start(_) => Failure::refused(error).next(
-            "keep the journal's folder as it is and look into the cause; a replica without its journal signs \
-             nothing until its key is replaced (docs/recovery.md)",
+            "leave the journal directory unchanged and investigate the cause; a replica without its \
+             journal cannot sign until its key is replaced (docs/recovery.md)",
         ),
         ReplicaError::JournalMissing { .. } => Failure::refused(error).next(
-            "put the newest journal back, or correct data_dir; without that journal this key must not sign again and has to be replaced \
-             (docs/recovery.md)",
+            "restore the newest journal, or correct data_dir; without that journal this key must not \
+             sign again and has to be replaced (docs/recovery.md)",
         ),
         ReplicaError::Store(StoreStartError::Url(_)) => Failure::configuration(error)
             .next("correct database_url, or the file that database_url_file names"),
         ReplicaError::Store(StoreStartError::Refused(_)) => Failure::refused(error),
         ReplicaError::Store(StoreStartError::JournalLost { .. }) => Failure::refused(error).next(
-            "put the newest journal folder back if you have it; otherwise this key must not sign again and has to be \
-             replaced (docs/recovery.md). If the database is the wrong one, give this replica an empty one, which is filled \
-             from its journal",
+            "restore the newest journal directory if you have it; otherwise this key must not sign \
+             again and has to be replaced (docs/recovery.md). If the database is the wrong one, give \
+             this replica an empty one, which is filled from its journal",
         ),
         ReplicaError::Random(_)
         | ReplicaError::Links(_)

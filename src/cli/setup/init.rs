@@ -28,8 +28,8 @@ Examples:
       --replica 10.0.0.1:7100=10.0.0.1:8100 --replica 10.0.0.2:7100=10.0.0.2:8100 \\
       --replica 10.0.0.3:7100=10.0.0.3:8100 --replica 10.0.0.4:7100=10.0.0.4:8100
 
-Hand each party its own folder below DIR/replicas, and every agent DIR/root.json. The owners' keys in DIR/owners \
-sign the next root: keep them offline.";
+Give each owner its replica's directory from DIR/replicas, and give every agent DIR/root.json. The owners' keys in \
+DIR/owners sign the next root, so keep them offline.";
 
 /// Create a cluster: keys, a signed root, a genesis file and replica directories
 #[derive(Debug, clap::Args)]
@@ -135,8 +135,10 @@ pub(crate) fn local_places(replicas: u16, base_port: u16) -> Option<Vec<(SocketA
 
 pub(crate) fn failure(error: FoundingError) -> Failure {
     match &error {
-        FoundingError::NoSuchOwner(_) => Failure::configuration(error)
-            .next("name only owners from that list: each replica has one, so more replicas give more owners"),
+        FoundingError::NoSuchOwner(_) => Failure::configuration(error).next(
+            "use only the listed owners; there is one owner per replica, so add replicas if you need \
+                 more owners",
+        ),
         FoundingError::Config(_) | FoundingError::Incomplete(_) | FoundingError::Interval(_) => {
             Failure::configuration(error)
         }
@@ -160,7 +162,7 @@ impl fmt::Display for Founded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "cluster {} of {} replicas, {} decide: {}",
+            "cluster {} of {} replicas, quorum {}: {}",
             self.cluster,
             self.replicas,
             self.quorum,

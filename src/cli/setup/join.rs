@@ -25,14 +25,14 @@ use quorate_types::Digest;
 const EXAMPLES: &str = "\
 Examples:
   quorate key new quorate/replica.key
-      at first, for the draft: `quorate cluster draft --help`
+      first generate the key to add to the draft; see `quorate cluster draft --help`
   quorate join draft.toml --root root.json --dir quorate
-      once enough owners have signed the root
+      run this once enough owners have signed the root
   quorate join --root root.json --next-root root-2.json --genesis genesis.toml --dir quorate
-      for a replica that a later root names: it waits until its epoch begins
+      join a running cluster; the replica waits until its epoch starts
   quorate run --config quorate/replica.toml
 
-Exit codes: 0 done, 1 a file cannot be written, 4 the root, the draft or the key is refused.";
+Exit codes: 0 success, 1 a file cannot be written, 4 the root, the draft or the key was refused.";
 
 /// Set up a replica's directory from the signed root, the draft and the replica's key
 #[derive(Debug, clap::Args)]
@@ -122,8 +122,8 @@ impl Founded {
     fn by(file: &Path, root: &VerifiedRoot) -> Result<Self, Failure> {
         let draft = read_draft(file)?;
         if draft.root().map_err(failure)? != *root.root() {
-            let error = anyhow::anyhow!("{}: it is not the draft of this root", file.display());
-            return Err(Failure::refused(error).next("take the draft that the owners signed"));
+            let error = anyhow::anyhow!("{}: this draft does not match the root", file.display());
+            return Err(Failure::refused(error).next("use the draft that the owners signed"));
         }
         let peers = draft.addresses().map(str::to_owned).collect();
         Ok(Self { next: None, peers, genesis: policy_text(&draft.genesis().map_err(failure)?) })
@@ -133,14 +133,15 @@ impl Founded {
     fn before(first: &VerifiedRoot, next: &Path, genesis: &Path) -> Result<Self, Failure> {
         let root = read_root(next)?;
         if root.committee().cluster() != first.committee().cluster() {
-            let error = anyhow::anyhow!("{}: it is a root of another cluster than --root", next.display());
+            let error =
+                anyhow::anyhow!("{}: this root belongs to a different cluster than --root", next.display());
             return Err(Failure::refused(error));
         }
         let policies = PolicyFile::read(genesis).map_err(Failure::configuration)?;
         let founded = policies.genesis(&Completion::default()).map_err(Failure::configuration)?;
         first.check_genesis(&founded).map_err(|error| {
             Failure::refused(anyhow::anyhow!("{}: {error}", genesis.display()))
-                .next("take genesis.toml as another replica has it")
+                .next("copy genesis.toml unchanged from another replica")
         })?;
         let peers = root.root().replicas.iter().map(|it| it.address.clone().unwrap_or_default()).collect();
         let genesis = text_file::read(genesis).map_err(Failure::failed)?;
@@ -152,8 +153,8 @@ impl Founded {
 /// replica's files are preserved.
 fn put(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     if fs::read(path).is_ok_and(|there| text_file::to_utf8(there).trim_ascii() != bytes.trim_ascii()) {
-        let error = anyhow::anyhow!("{} is there, and of another cluster", path.display());
-        return Err(Failure::refused(error).next("choose another folder"));
+        let error = anyhow::anyhow!("{} already exists and belongs to another cluster", path.display());
+        return Err(Failure::refused(error).next("choose another directory"));
     }
     replace_file(path, bytes)
         .map_err(|error| Failure::failed(anyhow::Error::new(error).context(path.display().to_string())))

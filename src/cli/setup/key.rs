@@ -17,12 +17,12 @@ use quorate_types::Digest;
 const EXAMPLES: &str = "\
 Examples:
   quorate key new owner.key
-      the secret in owner.key, which only you can read; the public key in owner.key.pub
+      write the secret key to owner.key (readable only by you) and the public key to owner.key.pub
   quorate key show owner.key
-      the public key, to read it to somebody
+      print the public key, for example to compare it with another owner's copy
 
-Each replica, owner, operator and agent has a key of its own, made on the machine that uses it. An owner's key signs \
-roots only: keep it offline.";
+Each replica, owner, operator and agent has a separate key, generated on the machine that uses it. An owner's key \
+signs only roots, so keep it offline.";
 
 /// Generate a key pair, or show a public key
 #[derive(Debug, clap::Args)]
@@ -97,7 +97,7 @@ impl fmt::Display for Made {
         let Self { keyid, ed25519, secret_key_file, public_key_file } = self;
         writeln!(f, "{ed25519}")?;
         writeln!(f, "  keyid   {keyid}")?;
-        writeln!(f, "  secret  {} (it stays on this machine)", secret_key_file.display())?;
+        writeln!(f, "  secret  {} (keep it on this machine)", secret_key_file.display())?;
         write!(f, "  public  {}", public_key_file.display())
     }
 }

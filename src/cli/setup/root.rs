@@ -30,13 +30,13 @@ use quorate_types::{CommitteeSize, Digest, Envelope, Utc, from_strict_json};
 const EXAMPLES: &str = "\
 Examples:
   quorate root show draft.toml
-      who will take part, and a fingerprint: all owners read it to each other, by telephone for example
+      show the participants and a fingerprint, which all owners should compare, for example by phone
   quorate root sign draft.toml --owner-key owner.key --root root.json --fingerprint 9f86d081884c7d659a2feaa0c55ad015
-      add this owner's signature to root.json, which is made when it is not there; then pass it on
+      add this owner's signature to root.json, creating it if needed; then send it to the next owner
   quorate root check root.json
-      have enough owners signed
+      check whether enough owners have signed
 
-Exit codes: 0 done, 2 usage, 3 `check`: more owners must sign, 4 refused, 78 the draft is not complete.";
+Exit codes: 0 success, 2 usage error, 3 `check` found too few signatures, 4 refused, 78 the draft is incomplete.";
 
 /// Show, sign and check a root, the document that defines a cluster
 #[derive(Debug, clap::Args)]
@@ -173,12 +173,13 @@ impl fmt::Display for Signed {
         let (count, by) = (signed_by.len(), signed_by.join(", "));
         write!(f, "{file}: signed by {count} owners ({by}); it needs {needed}")?;
         match (is_enough, is_first) {
-            (false, _) => f.write_str("\n  next: pass it on"),
+            (false, _) => f.write_str("\n  next: send the file to the next owner to sign"),
             (true, true) => f.write_str("\n  next: `quorate join` at each replica"),
             (true, false) => {
                 write!(
                     f,
-                    "\n  next: `quorate cluster submit {file}`, unless its epoch has started. That also checks the owners of the epoch before"
+                    "\n  next: `quorate cluster submit {file}`, unless its epoch has started. That \
+                     command also checks the signatures of the previous epoch's owners"
                 )
             }
         }
@@ -249,14 +250,19 @@ impl fmt::Display for Shown {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Ok(size) = CommitteeSize::new(self.replicas.len()) {
             let (quorum, faulty) = (size.quorum(), size.faults());
-            writeln!(f, "{} replicas; {quorum} decide, {faulty} may fail or lie", self.replicas.len())?;
+            writeln!(f, "{} replicas; quorum {quorum}, tolerates {faulty} faulty", self.replicas.len())?;
         }
         for Member { name, owner } in &self.replicas {
             writeln!(f, "  {name}, run by {owner}")?;
         }
-        writeln!(f, "{} of these owners sign roots: {}", self.owners_needed, self.owners.join(", "))?;
+        writeln!(
+            f,
+            "{} of these owners must sign each root: {}",
+            self.owners_needed,
+            self.owners.join(", ")
+        )?;
         for owner in self.too_strong() {
-            writeln!(f, "  {owner} runs so many replicas that it can stop the cluster alone")?;
+            writeln!(f, "  {owner} runs enough replicas to stop the cluster alone")?;
         }
         let list = |members: &[Member]| {
             members.iter().map(|it| format!("{} ({})", it.name, it.owner)).collect::<Vec<_>>().join(", ")
@@ -264,7 +270,7 @@ impl fmt::Display for Shown {
         writeln!(f, "operators: {}", list(&self.operators))?;
         if !self.targets.is_empty() {
             writeln!(f, "targets: {}", list(&self.targets))?;
-            writeln!(f, "policies to begin with: {}", self.policies.join(", "))?;
+            writeln!(f, "initial policies: {}", self.policies.join(", "))?;
         }
         writeln!(f, "trusted until {}", self.until)?;
         if let Some(warning) = &self.warning {

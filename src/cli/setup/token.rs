@@ -19,14 +19,14 @@ Examples:
   quorate token create --name airflow --scope ingest --source airflow --out airflow.token
   quorate token create --name pool-agent --scope agent --expires 90d --out agent.token
   quorate token create --name grafana --scope read
-      without --out the token is printed, once
+      without --out, the token is printed once
   quorate token list
   quorate token revoke airflow
 
-A running server reads the file again when it changes: a new token lets in, and a revoked one does not, after a \
-second. Clients take their token from a file: --token-file, or OTEL_EXPORTER_OTLP_HEADERS for an engine's exporter.
+A running server reloads the token file when it changes, so new and revoked tokens take effect after one second. \
+Clients read their token from the file given by --token-file. For an engine's exporter, set OTEL_EXPORTER_OTLP_HEADERS.
 
-Exit codes: 0 done, 1 failed, 2 usage, 78 the file of tokens cannot be used.";
+Exit codes: 0 success, 1 failed, 2 usage error, 78 the token file is unusable.";
 
 /// Create, list and revoke a server's access tokens
 #[derive(Debug, clap::Args)]
@@ -203,7 +203,7 @@ impl fmt::Display for Listed<'_> {
             let sources: Vec<&str> = token.sources.iter().map(SourceId::as_str).collect();
             write!(f, " as {}", sources.join(","))?;
         }
-        write!(f, ", made {}", Utc(token.created_ms))?;
+        write!(f, ", created {}", Utc(token.created_ms))?;
         match (token.expires_ms, self.expired) {
             (None, _) => Ok(()),
             (Some(end), false) => write!(f, ", valid until {}", Utc(end)),

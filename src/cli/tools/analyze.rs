@@ -33,7 +33,7 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     if let (Ok(input), Ok(out)) = (input.canonicalize(), out.canonicalize())
         && input == out
     {
-        let what = "--in and --out are one file: the result would take the place of the recording";
+        let what = "--in and --out are the same file: the result would overwrite the recording";
         return Err(Failure::usage(anyhow::anyhow!(what)));
     }
     let (table, done) = score(arguments, detector, input).map_err(Failure::failed)?;

@@ -40,13 +40,13 @@ use quorate_types::{Digest, Millis, TargetId};
 const EXAMPLES: &str = "\
 Examples:
   quorate backtest --policy POLICY.toml --plant 'python3 examples/plants/drain.py'
-      the loop against a plant of your own (docs/backtest.md: the lines that are exchanged)
+      run against your own simulated system, or plant (docs/backtest.md describes the protocol)
   quorate backtest --policy examples/policies/scaling.toml --plant queue \\
       --arrivals examples/traces/bursts.csv \\
       --job-time ContextTokens=0.5 --job-time GeneratedTokens=30 --compare
-      the built-in queue, and the same under other rules, in one table
+      run against the built-in queue, and compare the policy with other scaling strategies
 
-Exit codes: 0 when the plant is done or the time is over, 1 when the plant failed.";
+Exit codes: 0 the plant finished or the time limit was reached, 1 the plant failed.";
 
 /// The `--plant` value that selects the built-in queue.
 const QUEUE: &str = "queue";
@@ -126,7 +126,7 @@ struct JobTime {
 }
 
 fn span(text: &str) -> Result<Millis, String> {
-    let form = || "a span has a number and a unit, such as 500ms, 10s, 15m or 1h".to_owned();
+    let form = || "expected a duration with a unit, such as 500ms, 10s, 15m or 1h".to_owned();
     parse_span(text).filter(|span| *span > Millis::ZERO).ok_or_else(form)
 }
 
@@ -313,10 +313,10 @@ fn compare(world: &World, pool: &Pool, targets: &[u8], output: Output) -> Result
     }
     let mean = world.mean_workers();
     tell(format!("static, the mean: {mean}"), Ok(world.fixed(mean)))?;
-    progress("the smallest static pool that serves");
+    progress("the smallest static pool without violations");
     let smallest = world.smallest(MOST_STATIC_WORKERS);
     let workers = smallest.map_or_else(|| "none".to_owned(), |(workers, _)| workers.to_string());
-    let serves = smallest.map(|(_, measured)| measured).ok_or("no static pool serves without a violation");
+    let serves = smallest.map(|(_, measured)| measured).ok_or("no static pool size avoids violations");
     tell(format!("static, the smallest that serves: {workers}"), serves)?;
     progress("foresight");
     let most = smallest.map_or(pool.max, |(workers, _)| workers);
@@ -360,7 +360,7 @@ impl Pool {
         match (pools.pop(), pools.len()) {
             (Some(pool), 0) => Ok(pool),
             (Some(_), _) => Err(Failure::usage(anyhow::anyhow!(
-                "the policy file has several pools; say with --target which one is the queue's"
+                "the policy file has several pools; select the queue's pool with --target"
             ))),
             (None, _) => {
                 let named = named.map_or("pool".to_owned(), |named| format!("pool {named}"));
@@ -461,9 +461,9 @@ impl<'a> EndLine<'a> {
 impl fmt::Display for EndLine<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ended = match self.ended {
-            "done" => "the plant is done",
+            "done" => "the plant finished",
             "failed" => "the plant failed",
-            _ => "the time is over",
+            _ => "the time limit was reached",
         };
         write!(f, "{ended} after {} s, {} plans logged", self.after_ms / 1000, self.plans)?;
         if let Some(account) = &self.account {
@@ -501,7 +501,7 @@ impl Row {
         "rule                                 violation minutes   worker-hours   longest wait s";
 
     fn of(rule: String, measured: Result<Measured, &'static str>) -> Self {
-        let unfinished = "jobs are left when the time is over: give more with --max-time";
+        let unfinished = "jobs remained at the time limit; increase --max-time";
         let why = match measured {
             Ok(Measured { is_done, .. }) => (!is_done).then_some(unfinished),
             Err(why) => Some(why),
@@ -526,7 +526,7 @@ impl fmt::Display for Row {
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "it is for people, and far below 2^53")]
+#[expect(clippy::cast_precision_loss, reason = "the value is only displayed, and is far below 2^53")]
 fn hours(worker_ms: u64) -> f64 {
     worker_ms as f64 / 3_600_000.0
 }

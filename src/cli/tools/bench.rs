@@ -27,7 +27,7 @@ Examples:
   quorate bench fleet --rows rest,plans
   quorate bench history --targets 500
 
-Figures depend on everything else that the machine does: measure when it is quiet, and a release build.";
+Other load affects the results. Use a release build on an idle machine.";
 
 /// Run benchmarks on this machine
 #[derive(Debug, clap::Args)]
@@ -231,8 +231,7 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
         What::Consensus(arguments) => measure_consensus(arguments, output).await,
         What::Ingest(arguments) => measure_ingest(&arguments, output).await,
         What::Lineage(LineageArguments { seconds, rate }) => {
-            output
-                .say(format_args!("posting events for {seconds} s, then waiting until all have counted"))?;
+            output.say(format_args!("sending events for {seconds} s, then waiting until all are counted"))?;
             let figures = lineage::measure(Duration::from_secs(seconds.into()), rate).await;
             output.event(&figures.map_err(Failure::failed)?)?;
             Ok(ExitCode::Done)
@@ -277,16 +276,18 @@ async fn measure_consensus(arguments: ConsensusArguments, output: Output) -> Res
         arguments;
     if one_down && replicas < 4 {
         return Err(Failure::usage(anyhow::anyhow!(
-            "{replicas} replicas cannot spare one: use --replicas 4 or more"
+            "{replicas} replicas cannot tolerate a failure: use --replicas 4 or more"
         )));
     }
     output.say(format_args!(
-        "{replicas} replicas agree by {} on loopback, with TLS and journals in {}; distinct commands of {command_bytes} bytes",
+        "{replicas} replicas running {} on loopback, with TLS and journals in {}; distinct commands of \
+         {command_bytes} bytes",
         protocol.name(),
         dir.display()
     ))?;
     output.say(
-        "under way  commands/s   blocks/s  commands/block   p50 ms   p99 ms  cores  flushes/block  peak MB  wire over one copy",
+        "in flight  commands/s   blocks/s  commands/block   p50 ms   p99 ms  cores  flushes/block  \
+         peak MB       wire overhead",
     )?;
     for outstanding in outstanding {
         let setting = consensus::Setting {
@@ -332,7 +333,7 @@ impl fmt::Display for Row {
 async fn measure_ingest(arguments: &IngestArguments, output: Output) -> Result<ExitCode, Failure> {
     let measure = Duration::from_secs(arguments.seconds.into());
     output.say(format_args!(
-        "{} points a request, {} series, half of them gauges and half cumulative sums",
+        "{} points per request, {} series, half of them gauges and half cumulative sums",
         ingest::POINTS_PER_REQUEST,
         ingest::SERIES
     ))?;
@@ -413,7 +414,7 @@ async fn measure_fleet(arguments: FleetArguments, output: Output) -> Result<Exit
         interrupted,
     };
     output.say(format_args!(
-        "{replicas} replicas with default times, a relay and Postgres; a row takes about a minute"
+        "{replicas} replicas with default timing, a relay and Postgres; each row takes about a minute"
     ))?;
     // Defer output errors until the clusters have shut down cleanly.
     let mut shown = Ok(());

@@ -24,12 +24,13 @@ use quorate_runtime::text_file;
 const EXAMPLES: &str = "\
 Examples:
   quorate hazards --in examples/lineage/airflow-races.jsonl.gz
-      a lost update, doubled rows and a waiting circle of a real Airflow, each with its timeline
+      show a lost update, duplicated rows and a deadlock from a real Airflow, each with its timeline
   quorate hazards --in events.jsonl -o jsonl | jq 'select(.kind == \"lost_update\")'
-      the same for programs: a line for each hazard, then a summary
+      JSON output: one line per hazard, then a summary
 
-A hazard is `proven` when both runs began from one version of a table and wrote, `observed` when they did something harmful at the \
-same time, and otherwise `possible`. How to record events, and what counts as harmful: docs/hazards.md.";
+A hazard is `proven` if both runs started from the same version of a table and wrote to it, `observed` if they performed \
+conflicting operations at the same time, and `possible` otherwise. docs/hazards.md explains how to record events and \
+which operations conflict.";
 
 /// The maximum size of one line, or of a file that is a single pretty-printed document.
 const MAX_DOCUMENT_BYTES: u64 = 256 * 1024 * 1024;
@@ -64,7 +65,7 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     let Recording { events, skipped, .. } = recording;
     if events.is_empty() {
         let why = skipped.iter().next().map(|first| format!(" ({})", first.example)).unwrap_or_default();
-        let failure = Failure::failed(anyhow!("the input has no OpenLineage event of a run{why}"));
+        let failure = Failure::failed(anyhow!("the input contains no OpenLineage run event{why}"));
         return Err(failure.next("record events with OpenLineage's file transport, as docs/hazards.md shows"));
     }
     let (count, least) =
@@ -162,7 +163,7 @@ impl Recording {
             }
             if bounded.limit() == 0 {
                 return Err(io::Error::other(format!(
-                    "line {line} begins a document of more than 256 MiB; write one event a line"
+                    "line {line} starts a document of more than 256 MiB; write one event per line"
                 )));
             }
             is_first &= text.trim_ascii().is_empty();
@@ -214,16 +215,16 @@ mod tests {
         let (top, below) = (home.path(), home.path().join("2026/03"));
         let event = json!({"eventTime": "2026-03-01T12:00:00Z", "run": {"runId": "a"}, "job": {"namespace": "n", "name": "j"}});
         let list = format!("\u{feff}{:#}", json!([event, event]));
-        fs::create_dir_all(&below).expect("it is ours");
+        fs::create_dir_all(&below).expect("the directory is writable");
         for (path, bytes) in [
             (below.join("list.json"), list.clone().into_bytes()),
             (below.join("utf16.json"), list.encode_utf16().flat_map(u16::to_le_bytes).collect()),
             (top.join("marquez.json"), json!({"events": [event], "totalCount": 1}).to_string().into_bytes()),
         ] {
-            fs::write(path, bytes).expect("it is ours");
+            fs::write(path, bytes).expect("the directory is writable");
         }
-        std::os::unix::fs::symlink(top, below.join("circle")).expect("it is ours");
-        std::os::unix::fs::symlink("nowhere", top.join("broken")).expect("it is ours");
+        std::os::unix::fs::symlink(top, below.join("circle")).expect("the directory is writable");
+        std::os::unix::fs::symlink("nowhere", top.join("broken")).expect("the directory is writable");
         let mut recording = Recording::default();
         recording.read_all(top).expect("it can be read");
         assert_eq!((recording.events.len(), recording.skipped.count(Flaw::BadEvent)), (5, 1));

@@ -18,14 +18,13 @@ use quorate_types::{Quantity, SourceId};
 const EXAMPLES: &str = "\
 Examples:
   quorate inspect-otlp examples/airflow-incident.otlp.gz
-      every series of the recorded incident, and by how much it rose
+      list every series in the recorded incident, with its increase
   quorate inspect-otlp -o jsonl FILE | jq -c 'select(.name == \"airflow.ti.finish\")'
-      the same for programs: name, attributes, type, increase, sum_increase, last
+      JSON output with the fields name, attributes, type, increase, sum_increase and last
 
-`increase` is by how much a sum rose, or how many values a histogram gained; `sum_increase` is the sum of those \
-values; `p99` is what all but a hundredth of them do not exceed; `last` is the newest value of a gauge, and of a sum \
-that may fall. Points and requests that do not count are told on standard error with their reasons. How counting \
-works: docs/telemetry.md.";
+`increase` is the growth of a sum, or the number of values added to a histogram. `sum_increase` is the sum of those \
+values, and `p99` is their 99th percentile. `last` is the newest value of a gauge or a non-monotonic sum. Rejected \
+points and requests are reported on standard error with the reason. docs/telemetry.md explains the aggregation.";
 
 /// Show the series that a replica would ingest from an OTLP recording
 #[derive(Debug, clap::Args)]
@@ -53,7 +52,7 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
         output::complain(format_args!("request {n} is refused: {error}"));
     }
     for (reason, points) in &totals.rejected {
-        output::complain(format_args!("{points} points do not count: {reason}"));
+        output::complain(format_args!("{points} points were rejected: {reason}"));
     }
     output.say(format_args!(
         "{} series, {} points counted, {} requests",

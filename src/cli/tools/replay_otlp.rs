@@ -33,13 +33,13 @@ const GIVE_UP_AFTER: u64 = 20;
 const EXAMPLES: &str = "\
 Examples:
   quorate replay-otlp examples/airflow-incident.otlp.gz --to http://127.0.0.1:4318 --speed 20
-      the recorded incident, 17 minutes of it in one, through the relay of `quorate dev`
+      replay the 17-minute incident in about a minute, through the relay of `quorate dev`
   quorate replay-otlp FILE --to http://127.0.0.1:8101/v1/metrics --speed 1
-      at the pace at which it was recorded
+      replay at the recorded speed
 
-Start and sample times are moved, so that the recording happens now: a time t becomes t0 + (t - first) / SPEED. \
-Windows are cut by the moved times: at speed 20, half a second of windows is ten recorded seconds.
-Exit codes: 0 all was taken, 1 nothing was, 2 usage, 3 some requests were not taken.";
+Start and sample times are shifted to the present: a time t becomes t0 + (t - first) / SPEED. Windows use the \
+shifted times, so at speed 20, half a second of windows covers ten recorded seconds.
+Exit codes: 0 all requests were accepted, 1 none were accepted, 2 usage error, 3 only some were accepted.";
 
 /// Replay an OTLP recording to a relay or replica as if it were happening now
 #[derive(Debug, clap::Args)]
@@ -142,7 +142,7 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
     requests.retain(RecordedRequest::is_metrics);
     requests.sort_by_key(|request| request.received_at_ms);
     let Some(first) = first_arrival(&requests) else {
-        let error = anyhow::anyhow!("{} holds no metrics request that can be read", recording.display());
+        let error = anyhow::anyhow!("{} contains no readable metrics request", recording.display());
         return Err(Failure::failed(error));
     };
     let began = wall_clock().as_millis().saturating_mul(1_000_000);
@@ -286,7 +286,7 @@ impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "replay: done in {} s: {} of {} requests taken",
+            "replay: done in {} s: {} of {} requests accepted",
             self.seconds,
             self.taken(),
             self.requests
@@ -318,7 +318,11 @@ mod tests {
         for (recorded_s, replayed_ms) in table {
             assert_eq!(shift.map(recorded_s * SECOND), replayed_ms * SECOND / 1_000, "{recorded_s}");
         }
-        assert_eq!(Shift { began: 1, ..shift }.map(0), 1, "no time becomes unknown");
+        assert_eq!(
+            Shift { began: 1, ..shift }.map(0),
+            1,
+            "a timestamp never maps to zero, which means unknown"
+        );
     }
 
     #[test]
@@ -332,8 +336,8 @@ mod tests {
                 shift.map(time)
             });
             let body = body.expect("the engine's bodies are well-formed");
-            let batch =
-                otlp::decode(&body, request.content_type.as_deref(), None).expect("so are the new ones");
+            let batch = otlp::decode(&body, request.content_type.as_deref(), None)
+                .expect("the shifted bodies are well-formed");
             let sent_at = 9_000 * SECOND + request.received_at_ms * 1_000_000 * 10 / 73;
             let newest = batch.points().map(|point| point.sample.time.as_nanos()).max();
             assert!(newest.is_none_or(|newest| newest <= sent_at + 1), "request {}", request.n);

@@ -64,7 +64,8 @@ pub enum NoRecovery {
     /// Two replicas signed different checkpoints for the same height, although equal logs produce equal
     /// states.
     #[error(
-        "{one} and {other} say different things of height {height}: delete the [[closed]] of the one that you do not trust"
+        "{one} and {other} signed different checkpoints for height {height}: delete the [[closed]] \
+         entry of the replica that you do not trust"
     )]
     Contradiction {
         /// The first of the two conflicting replicas.
@@ -76,8 +77,8 @@ pub enum NoRecovery {
     },
     /// The replicas that have not closed the epoch could still form a quorum.
     #[error(
-        "{replicas} could go on deciding in epoch {epoch}: close it there, too (`quorate cluster close`), or delete their lines if \
-         they are gone for good"
+        "{replicas} could still commit blocks in epoch {epoch}: close the epoch on them too (`quorate \
+         cluster close`), or remove them from the draft if they are permanently gone"
     )]
     CouldGoOn {
         /// The replicas that have not closed the epoch and remain in the next committee.
@@ -168,16 +169,24 @@ mod tests {
     fn the_next_epoch_begins_at_the_newest_state_once_the_one_before_cannot_go_on() {
         let all = [0, 1, 2, 3];
         let [old, new] = [closing(0, 7, b"old"), closing(1, 9, b"new")];
-        assert_eq!(begins(&[], &all), Ok(None), "it ends by its own quorum");
-        assert_eq!(begins(&[old.clone(), new.clone()], &all), Ok(Some(9)), "the two others are none");
+        assert_eq!(begins(&[], &all), Ok(None), "the quorum ends the epoch normally");
+        assert_eq!(
+            begins(&[old.clone(), new.clone()], &all),
+            Ok(Some(9)),
+            "the two other replicas are not a quorum"
+        );
         assert_eq!(
             begins(std::slice::from_ref(&old), &[0]),
             Ok(Some(7)),
-            "the owners say that the others are gone"
+            "the owners have removed the other replicas"
         );
         for (closed, kept, why) in [
-            (vec![old.clone()], &all[..], "r1, r2, r3 could go on deciding in epoch 1"),
-            (vec![old.clone(), closing(2, 7, b"other")], &all, "r0 and r2 say different things of height 7"),
+            (vec![old.clone()], &all[..], "r1, r2, r3 could still commit blocks in epoch 1"),
+            (
+                vec![old.clone(), closing(2, 7, b"other")],
+                &all,
+                "r0 and r2 signed different checkpoints for height 7",
+            ),
             (vec![old, new], &[0, 2, 3], "none of the replicas that have the state of height 9"),
         ] {
             let told = begins(&closed, kept);
@@ -202,8 +211,8 @@ mod tests {
             ClosedText::of(&unproven),
         ] {
             let refused = recovery(std::slice::from_ref(&bad), &before, &before.root().replicas);
-            let told = refused.expect_err("it proves nothing").to_string();
-            assert!(told.contains(&format!("what the draft says of {}", bad.replica)), "{told}");
+            let told = refused.expect_err("the entry is invalid").to_string();
+            assert!(told.contains(&format!("the [[closed]] entry of {}", bad.replica)), "{told}");
         }
         assert!(recovery(&[good], &before, &before.root().replicas[..3]).is_ok());
     }

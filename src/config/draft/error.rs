@@ -25,24 +25,25 @@ pub enum DraftError {
         error: io::Error,
     },
     /// A name is not valid in a root.
-    #[error("{0:?} is not a name: 1 to {MAX_NAME_BYTES} characters of a-z A-Z 0-9 . _ - / : @ are allowed")]
+    #[error("{0:?} is not a valid name: use 1 to {MAX_NAME_BYTES} characters of a-z A-Z 0-9 . _ - / : @")]
     Name(String),
     /// A replica's address is not of the form `HOST:PORT`.
-    #[error("{0:?} is not an address: a replica has HOST:PORT, such as 10.0.0.1:7100")]
+    #[error("{0:?} is not a valid replica address: use HOST:PORT, such as 10.0.0.1:7100")]
     Address(String),
     /// Two replicas have the same address.
     #[error(
-        "two replicas have the same address, {0}, so one of them could never be reached: give each its own"
+        "two replicas have the same address, {0}, so one of them would be unreachable: give each \
+         replica a unique address"
     )]
     SharedAddress(String),
     /// A target in the policy file has no owner or no agent.
     #[error("the policy file: {0}")]
     Incomplete(#[from] IncompleteTarget),
     /// The policy file contains `'''`, so it cannot be embedded in the draft.
-    #[error("the policy file has ''' in a text: write it without")]
+    #[error("a string in the policy file contains ''', which cannot be embedded in a draft: remove it")]
     Quotes,
     /// A required part of the draft is missing or unusable.
-    #[error("the draft is not complete: {0}")]
+    #[error("cannot use the draft: {0}")]
     Missing(String),
     /// An entry does not contain a valid public key.
     #[error("party {party}, {role} {name:?}: {error}")]
@@ -58,7 +59,8 @@ pub enum DraftError {
     },
     /// An entry has no valid proof of possession: it was edited, or added without the secret key.
     #[error(
-        "party {party}, {role} {name:?}: the key's holder has not signed this entry; it must be added by who has the secret key"
+        "party {party}, {role} {name:?}: the key's holder has not signed this entry; the holder of the \
+         secret key must add it"
     )]
     Unproven {
         /// The party that the entry belongs to.
@@ -69,14 +71,15 @@ pub enum DraftError {
         name: String,
     },
     /// The rules number is invalid or belongs to a later version of quorate.
-    #[error("rules = {0}: this program knows rules 1 to {newest}", newest = Rules::NEWEST.number())]
+    #[error("rules = {0}: this version of quorate supports rules 1 to {newest}", newest = Rules::NEWEST.number())]
     Rules(u32),
     /// The number of replicas or owners is not supported.
     #[error(transparent)]
     Size(#[from] CommitteeSizeError),
     /// A `[[closed]]` entry was not signed by its replica in this epoch.
     #[error(
-        "what the draft says of {replica} does not show that it has closed epoch {epoch}: let its holder close it anew"
+        "the [[closed]] entry of {replica} does not prove that it has closed epoch {epoch}: its \
+         operator must close the epoch again"
     )]
     NotClosed {
         /// The replica that the entry names.
@@ -89,8 +92,8 @@ pub enum DraftError {
     NoRecovery(#[from] NoRecovery),
     /// The checkpoint interval is too small.
     #[error(
-        "checkpoint_interval is {0}, and must be at least {LEAST_CHECKPOINT_INTERVAL}: with less, a busy cluster certifies no state, \
-         and its journals only grow"
+        "checkpoint_interval is {0}, and must be at least {LEAST_CHECKPOINT_INTERVAL}: with a smaller \
+         interval, a busy cluster never certifies a checkpoint and its journals grow without limit"
     )]
     Interval(u64),
     /// The resulting root is inconsistent.

@@ -26,7 +26,9 @@ impl Draft {
     pub fn root(&self) -> Result<Root, DraftError> {
         let genesis = self.genesis()?;
         if self.protocol.is_some() || self.standby {
-            return Err(missing("the first epoch always agrees by hotstuff-2; a later root can change that"));
+            return Err(missing(
+                "the first epoch always uses hotstuff-2; only a later root can set `protocol` or `standby`",
+            ));
         }
         if !self.parameters()?.is_empty() {
             return Err(missing(
@@ -114,15 +116,15 @@ impl Draft {
         let (mut owners, mut replicas, mut operators) = (Vec::new(), Vec::new(), Vec::new());
         let proven = |party: &str, role, entry: &Key| proven(party, role, entry, in_force);
         for Party { name: party, owner, replicas: own, operators: acting } in &self.parties {
-            let owner = owner.as_ref().ok_or_else(|| missing(format!("party {party} has no owner's key")))?;
+            let owner = owner.as_ref().ok_or_else(|| missing(format!("party {party} has no owner key")))?;
             proven(party, Role::Owner, owner)?;
             owners.push(RootOwner { name: party.clone(), ed25519: owner.key });
             for replica in own {
                 let key = proven(party, Role::Replica, replica)?;
                 if replica.name.is_empty() {
                     return Err(missing(format!(
-                        "a replica of party {party} has no address, because a first root states none: write HOST:PORT as each replica's \
-                         `name` in the draft"
+                        "a replica of party {party} has no address, because the first root does not \
+                         store addresses: set each replica's `name` in the draft to its HOST:PORT"
                     )));
                 }
                 replicas.push(RootReplica {
@@ -152,7 +154,7 @@ impl Draft {
         let day = self.expires.parse::<Date>().ok().and_then(|day| day.to_zoned_datetime(TimeZone::UTC).ok());
         let ms = day.and_then(|day| u64::try_from(day.timestamp().as_millisecond()).ok());
         let ms = ms.ok_or_else(|| {
-            missing(format!("expires = {:?} is not a day such as \"2036-12-31\"", self.expires))
+            missing(format!("expires = {:?} is not a date such as \"2036-12-31\"", self.expires))
         })?;
         Ok(UnixMillis::new(ms))
     }

@@ -23,7 +23,7 @@ fn complete() -> Draft {
         draft.add(party, Role::Operator, &format!("ops@{party}"), &key(seed + 1)).expect("a name");
         draft.add(party, Role::Owner, "", &key(seed + 2)).expect("a name");
     }
-    let file = PolicyFile::parse("policy.toml", POLICIES).expect("the example is sound");
+    let file = PolicyFile::parse("policy.toml", POLICIES).expect("the example is valid");
     let agents = file.targets_without_agent().cloned().map(|target| (target, key(99).public())).collect();
     let completion = Completion { agents, owner: Some("bolt".to_owned()), rules: Rules::NEWEST };
     draft.set_policies(&file, &completion).expect("it is complete");
@@ -31,9 +31,9 @@ fn complete() -> Draft {
 }
 
 fn read(text: &str) -> Result<Draft, String> {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let path = folder.path().join("draft.toml");
-    std::fs::write(&path, text).expect("the folder is writable");
+    std::fs::write(&path, text).expect("the directory is writable");
     Draft::read(&path).map(|draft| draft.expect("it is there")).map_err(|error| error.message().to_owned())
 }
 
@@ -46,7 +46,11 @@ fn a_draft_reads_back_and_gives_every_party_the_same_root() {
     assert_eq!(root.to_bytes(), draft.root().expect("it is complete").to_bytes());
     assert_eq!((root.replicas.len(), root.owners.len(), root.owner_threshold), (4, 4, 3));
     assert_eq!(draft.addresses().next(), Some("acme.example:7100"));
-    assert_eq!(root.not_after, UnixMillis::new(2_113_084_800_000), "the midnight that follows");
+    assert_eq!(
+        root.not_after,
+        UnixMillis::new(2_113_084_800_000),
+        "the root expires at the following midnight"
+    );
 }
 
 #[test]
@@ -69,9 +73,9 @@ fn what_its_holder_did_not_put_there_is_refused_and_what_is_missing_is_named() {
         (text.replace(&hex(ours), &hex(theirs)), "has not signed this entry"),
         (text.replace("core.example:7100", "evil.example:7100"), "party core, replica \"evil.example:7100\""),
         (text.replace(&hex(ours), &"00".repeat(32)), "small order"),
-        (text.replace("owner = {", "# owner = {"), "party acme has no owner's key"),
+        (text.replace("owner = {", "# owner = {"), "party acme has no owner key"),
         (text.split("\n[genesis]").next().unwrap_or_default().to_owned(), "--policy"),
-        (text.replace("expires = \"2036", "expires = \"36"), "is not a day"),
+        (text.replace("expires = \"2036", "expires = \"36"), "is not a date"),
         (format!("window = \"1s\"\n{text}"), "from the policy file"),
         (text.replace("[[party]]", "[[party]]\nownr = 1"), "did you mean `owner`?"),
     ];
@@ -83,7 +87,7 @@ fn what_its_holder_did_not_put_there_is_refused_and_what_is_missing_is_named() {
     assert!(matches!(draft.add("a b", Role::Owner, "", &key(1)), Err(DraftError::Name(_))));
     assert!(matches!(draft.add("acme", Role::Replica, "here", &key(1)), Err(DraftError::Address(_))));
     draft.add("acme", Role::Operator, "ada", &key(10)).expect("a name");
-    let twice = draft.root().expect_err("a replica's key is an operator's").to_string();
+    let twice = draft.root().expect_err("a replica key is also used as an operator key").to_string();
     assert!(twice.contains("a key stands twice"), "{twice}");
 }
 
@@ -112,12 +116,12 @@ fn in_the_next_root_members_keep_their_places_and_only_newcomers_need_proofs() {
     assert!(matches!(draft.replace(expected[1], "f:1", &key(51)), Err(DraftError::Missing(_))));
     let hex = |seed| Digest::from_bytes(key(seed).public().to_bytes());
     expected[1] = hex(50);
-    assert_eq!(keys(&draft.next(&before).expect("one machine is another")), expected);
+    assert_eq!(keys(&draft.next(&before).expect("one replica was replaced")), expected);
 
     let text = draft.to_string();
     for (text, why) in [
         (text.replace(&hex(50).to_string(), &hex(51).to_string()), "has not signed this entry"),
-        (text.replace("rules = 2", "rules = 9"), "rules = 9: this program knows rules 1 to 3"),
+        (text.replace("rules = 2", "rules = 9"), "rules = 9: this version of quorate supports rules 1 to 3"),
         (format!("checkpoint_interval = 9\n{text}"), "checkpoint_interval is 9, and must be at least"),
     ] {
         let refused = read(&text).expect("it can be read").next(&before).expect_err("it is wrong");

@@ -9,8 +9,8 @@ use quorate_runtime::config_file::SpanText;
 use quorate_types::span_text;
 
 const HEADER: &str = "\
-# The draft of a cluster, which all parties complete and pass on: `quorate cluster draft --help`.
-# No secret stands here. `quorate root show` says in words what the owners will sign.
+# A cluster draft, which each party completes and passes on. See `quorate cluster draft --help`.
+# It contains no secrets. `quorate root show` describes what the owners will sign.
 ";
 
 impl fmt::Display for Draft {

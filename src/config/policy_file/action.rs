@@ -133,9 +133,9 @@ fn check_change(
     ];
     let mut stated = changes.into_iter().flatten();
     let (Some((change, span)), None) = (stated.next(), stated.next()) else {
-        let message = "an action is one of `add_slots`, `set_slots` and `scale = true` (of a pool), `add` and \
-                       `set` (of a number), `pause = true` and `resume = true` (of a switch), `retry = true` \
-                       (of tasks), `choose` (of a choice) and `notify = true` (of a notice)";
+        let message = "an action needs exactly one of `add_slots`, `set_slots`, `scale = true` (for a pool), `add`, \
+             `set` (for a number), `pause = true`, `resume = true` (for a switch), `retry = true` (for \
+             tasks), `choose` (for a choice) or `notify = true` (for a notice)";
         return Err(source.error(whole, message));
     };
     match then.undo_manual_pause.as_ref().filter(|undo| *undo.get_ref()) {
@@ -151,10 +151,10 @@ fn refusal(change: Change, then: &ThenText, id: &TargetId, kind: &TargetKind) ->
         (then.add_slots.is_some() || then.set_slots.is_some(), then.add.is_some() || then.set.is_some());
     match (change, kind) {
         (_, TargetKind::Number { .. }) if is_pool_key => {
-            Some(format!("{id} is a number: say `add` or `set`"))
+            Some(format!("{id} is a number: use `add` or `set`"))
         }
         (_, TargetKind::Pool { .. }) if is_number_key => {
-            Some(format!("{id} is a pool: say `add_slots` or `set_slots`"))
+            Some(format!("{id} is a pool: use `add_slots` or `set_slots`"))
         }
         (Change::AddSlots(0), TargetKind::Pool { .. } | TargetKind::Number { .. }) => {
             Some("adding 0 changes nothing".to_owned())
@@ -163,12 +163,14 @@ fn refusal(change: Change, then: &ThenText, id: &TargetId, kind: &TargetKind) ->
             Change::AddSlots(amount),
             TargetKind::Pool { max_step, .. } | TargetKind::Number { max_step, .. },
         ) if amount.unsigned_abs() > *max_step => {
-            Some(format!("one plan may move {id} by at most {max_step}"))
+            Some(format!("one plan may change {id} by at most {max_step}"))
         }
         (
             Change::SetSlots(value),
             TargetKind::Pool { min, max, .. } | TargetKind::Number { min, max, .. },
-        ) if !(*min..=*max).contains(&value) => Some(format!("{id} may be {min} to {max}")),
+        ) if !(*min..=*max).contains(&value) => {
+            Some(format!("the value of {id} must be from {min} to {max}"))
+        }
         (Change::Choose(choice), TargetKind::Choice { values, .. }) if !values.contains(&choice) => {
             let values: Vec<&str> = values.iter().map(ShortName::as_str).collect();
             let hint = did_you_mean(choice.as_str(), values.iter().copied());
@@ -177,7 +179,7 @@ fn refusal(change: Change, then: &ThenText, id: &TargetId, kind: &TargetKind) ->
         (Change::Retry | Change::Notify, TargetKind::Tasks { .. } | TargetKind::Notice)
             if matches!(then.on_stale, OnStale::Rollback) =>
         {
-            Some("a retry or a notice cannot be taken back: on_stale must be \"hold\"".to_owned())
+            Some("a retry or a notice cannot be rolled back: on_stale must be \"hold\"".to_owned())
         }
         (Change::AddSlots(_) | Change::SetSlots(_), TargetKind::Pool { .. } | TargetKind::Number { .. })
         | (Change::Scale, TargetKind::Pool { .. })
@@ -186,17 +188,13 @@ fn refusal(change: Change, then: &ThenText, id: &TargetId, kind: &TargetKind) ->
         | (Change::Choose(_), TargetKind::Choice { .. })
         | (Change::Notify, TargetKind::Notice) => None,
         (_, TargetKind::Pool { .. }) => {
-            Some(format!("{id} is a pool: it is changed by `add_slots`, `set_slots` or `scale`"))
+            Some(format!("{id} is a pool: use `add_slots`, `set_slots` or `scale`"))
         }
-        (_, TargetKind::Number { .. }) => Some(format!("{id} is a number: it is changed by `add` or `set`")),
-        (_, TargetKind::Switch { .. }) => {
-            Some(format!("{id} is a switch: it is changed by `pause` or `resume`"))
-        }
-        (_, TargetKind::Tasks { .. }) => {
-            Some(format!("{id} are tasks: they are told to run again by `retry`"))
-        }
-        (_, TargetKind::Choice { .. }) => Some(format!("{id} is a choice: it is changed by `choose`")),
-        (_, TargetKind::Notice) => Some(format!("{id} is a notice: people are told by `notify`")),
+        (_, TargetKind::Number { .. }) => Some(format!("{id} is a number: use `add` or `set`")),
+        (_, TargetKind::Switch { .. }) => Some(format!("{id} is a switch: use `pause` or `resume`")),
+        (_, TargetKind::Tasks { .. }) => Some(format!("{id} is a set of tasks: use `retry`")),
+        (_, TargetKind::Choice { .. }) => Some(format!("{id} is a choice: use `choose`")),
+        (_, TargetKind::Notice) => Some(format!("{id} is a notice: use `notify`")),
         (_, TargetKind::Removed) => Some(format!("{id} was removed")),
     }
 }

@@ -20,7 +20,8 @@ pub(super) fn of(policy: &Policy, action: &Action, all: &[Policy]) -> Option<Str
 fn unbounded(policy: &Policy, action: &Action) -> Option<String> {
     let changes_all =
         policy.acts_on_each() && action.change != Change::Notify && action.controls.changing_milli.is_none();
-    changes_all.then(|| format!("policy {} does not limit how many of its targets change at once; `changing_at_once = 0.1` makes it a tenth", policy.name))
+    changes_all.then(|| format!("policy {} does not limit how many of its targets change at once; set `changing_at_once = 0.1` to \
+         limit it to 10%", policy.name))
 }
 
 fn of_controls(name: &str, action: &Action) -> Option<String> {
@@ -32,12 +33,14 @@ fn of_controls(name: &str, action: &Action) -> Option<String> {
         (_, Way::Open | Way::Paused, Way::Open | Way::Paused) => false,
     };
     match (is_paused, mode) {
-        (true, Mode::Act | Mode::Shadow) => {
-            Some(format!("policy {name} never acts: it is paused in the direction in which it would move"))
-        }
-        (false, Mode::Shadow) => {
-            Some(format!("policy {name} is in shadow: it advises and never acts; `mode = \"act\"` lets it"))
-        }
+        (true, Mode::Act | Mode::Shadow) => Some(format!(
+            "policy {name} never acts: `up = false` or `down = false` disables the direction in which \
+                 it would change its target"
+        )),
+        (false, Mode::Shadow) => Some(format!(
+            "policy {name} is in shadow mode: it reports what it would do and never acts; set `mode = \
+                 \"act\"` to enable it"
+        )),
         (false, Mode::Act) => None,
     }
 }
@@ -53,8 +56,8 @@ fn takes_back(policy: &Policy, action: &Action) -> Option<String> {
     let (name, series) = (&policy.name, &policy.indicator.selector.name);
     (adds && is_load && is_judged).then(|| {
         format!(
-            "policy {name} takes its slots back if {series} keeps rising after a plan, because that counts as \
-             worse; `if_worse = \"keep\"` leaves them"
+            "policy {name} rolls back the slots that it added if {series} keeps rising after a plan, \
+             because that counts as a worse outcome; set `if_worse = \"keep\"` to keep them"
         )
     })
 }
@@ -78,7 +81,9 @@ fn pulls(policy: &Policy, action: &Action, all: &[Policy]) -> Option<String> {
         let both = read(other).into_iter().find(|one| own.iter().any(|own| own.selector == one.selector))?;
         let (name, other, series) = (&policy.name, &other.name, both.selector.name);
         Some(format!(
-            "policies {name} and {other} both follow {series}: where {other} eases the load, {name} gives slots back, and the load returns; `down = false` in {name} and a policy that takes slots away after a calm keep them apart, as in examples/policies/service.toml"
+            "policies {name} and {other} both read {series} and may oscillate: when {other} reduces \
+             the load, {name} removes slots, and the load returns; set `down = false` in {name} and \
+             add a policy that removes slots after a quiet period, as in examples/policies/service.toml"
         ))
     })
 }

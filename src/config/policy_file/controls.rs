@@ -77,7 +77,7 @@ fn refuse_slots(then: &ThenText, source: Source<'_>) -> Result<(), ConfigError> 
     match places.into_iter().find_map(|(key, place)| place.map(|place| (key, place))) {
         Some((key, place)) => {
             let target = then.target.as_ref().map_or("such a target", |target| target.get_ref().as_str());
-            let message = format!("`{key}` applies to slots and numbers, and {target} has neither");
+            let message = format!("`{key}` applies only to pools and numbers, and {target} is neither");
             Err(source.error(place, message))
         }
         None => Ok(()),
@@ -88,13 +88,13 @@ fn check_step(then: &ThenText, change: Change, allowed: u32, source: Source<'_>)
     let Some(own) = &then.max_step else { return Ok(()) };
     let most = *own.get_ref();
     if !(1..=allowed).contains(&most) {
-        let message = format!("max_step is from 1 to what the target allows ({allowed})");
+        let message = format!("max_step must be from 1 to the target's max_step ({allowed})");
         return Err(source.error(own.span(), message));
     }
     if let Change::AddSlots(slots) = change
         && slots.unsigned_abs() > most
     {
-        return Err(source.error(own.span(), format!("{slots} at once is more than max_step allows")));
+        return Err(source.error(own.span(), format!("a step of {slots} is more than max_step allows")));
     }
     Ok(())
 }
@@ -103,8 +103,10 @@ fn check_dead_band(given: Option<&Spanned<u32>>, most: u32, source: Source<'_>) 
     let Some(given) = given else { return Ok(0) };
     let slots = *given.get_ref();
     if !(1..=most).contains(&slots) {
-        let message =
-            format!("a dead band is from 1 to the largest step ({most}): otherwise no plan could be made");
+        let message = format!(
+            "a dead band must be from 1 to the largest step ({most}), or else the policy could never \
+                 create a plan"
+        );
         return Err(source.error(given.span(), message));
     }
     Ok(slots)
@@ -113,8 +115,8 @@ fn check_dead_band(given: Option<&Spanned<u32>>, most: u32, source: Source<'_>) 
 fn check_per_hour(given: Option<&Spanned<u32>>, source: Source<'_>) -> Result<Option<u32>, ConfigError> {
     match given.map(|given| (*given.get_ref(), given.span())) {
         Some((0, place)) => {
-            let message =
-                "a limit per hour is at least 1; `mode = \"shadow\"` or `up = false` pauses a policy";
+            let message = "a limit per hour must be at least 1; to pause a policy, set `mode = \"shadow\"` or \
+                 `up = false`";
             Err(source.error(place, message))
         }
         Some((most, _)) => Ok(Some(most)),
@@ -126,7 +128,10 @@ fn check_wait(given: Option<&Spanned<SpanText>>, source: Source<'_>) -> Result<M
     let Some(given) = given else { return Ok(Millis::ZERO) };
     let span = given.get_ref().0;
     if span > REMEMBERED {
-        return Err(source.error(given.span(), "at most 1h: plans are remembered for so long"));
+        return Err(source.error(
+            given.span(),
+            "the delay must be at most 1h, because the plan history covers only that long",
+        ));
     }
     Ok(span)
 }

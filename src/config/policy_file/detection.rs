@@ -22,7 +22,8 @@ fn tune(
     source: Source<'_>,
 ) -> Result<Detection, ConfigError> {
     let Some(sensitivity) = sensitivity else { return Ok(unusual) };
-    let message = "`sensitivity` is for `novelty` and `outlier`; this detector has one";
+    let message =
+        "`sensitivity` applies only to `novelty` and `outlier`; this detector has a fixed sensitivity";
     let tuned =
         unusual.tuned(*sensitivity.get_ref()).ok_or_else(|| source.error(sensitivity.span(), message))?;
     Ok(if *sensitivity.get_ref() == Sensitivity::Normal { unusual } else { tuned })
@@ -43,7 +44,7 @@ impl WhenText {
         let (reaches, stalls) = (self.reaches.take(), self.stalls_while.take());
         let sensitivity = self.sensitivity.take();
         if let Some(sensitivity) = sensitivity.as_ref().filter(|_| unusual.is_none()) {
-            return Err(source.error(sensitivity.span(), "`sensitivity` goes with `unusual` only"));
+            return Err(source.error(sensitivity.span(), "`sensitivity` can only be used with `unusual`"));
         }
         let (span, detection) = match (unusual, burns, reaches, stalls) {
             (None, None, None, None) => return Ok(None),
@@ -55,8 +56,7 @@ impl WhenText {
                 let (span, BurnsText { objective, of }) = (burns.span(), burns.into_inner());
                 let share = objective.get_ref().0;
                 if share <= Quantity::ZERO || share >= Quantity::ONE {
-                    let message =
-                        "`objective` is the share of successes that is promised: above 0 and below 1";
+                    let message = "`objective` is the target success rate and must be above 0 and below 1";
                     return Err(source.error(objective.span(), message));
                 }
                 (span, Detection::BurnRate { objective: share, of: beside(of, Statistic::Increase)? })
@@ -70,15 +70,16 @@ impl WhenText {
                 (span, Detection::Stall { backlog: beside(backlog.into_inner(), Statistic::Last)? })
             }
             (Some(_), _, _, _) | (_, Some(_), _, _) | (_, _, Some(_), _) => {
-                return Err(source.error(whole, "a condition has one detector"));
+                return Err(source.error(whole, "a condition can have only one detector"));
             }
         };
         if self.has_bounds() {
-            let message = "a detector learns what is usual: it goes with `for` and nothing else";
+            let message = "a detector learns its own thresholds, so it can only be combined with `for`";
             return Err(source.error(span, message));
         }
         if let Some(hold) = self.hold.as_ref().filter(|_| detection.is_of_one_value()) {
-            let message = "`unusual` is found in one value and does not last: no `for`";
+            let message =
+                "this `unusual` detector triggers on a single value and has no duration; remove `for`";
             return Err(source.error(hold.span(), message));
         }
         let hold = self.hold.as_ref().map_or(Millis::ZERO, |hold| hold.get_ref().0);

@@ -129,9 +129,9 @@ impl TargetText {
                 known if ROW_KEYS.contains(&known) => own.set_state(&cell)?,
                 unknown => {
                     let near = did_you_mean(unknown, self.placeholders().chain(ROW_KEYS));
-                    return Err(
-                        cell.error(&format!("a row has no such key, and other labels go in `labels`{near}"))
-                    );
+                    return Err(cell.error(&format!(
+                        "unknown key in this row; put additional labels in `labels`{near}"
+                    )));
                 }
             }
         }

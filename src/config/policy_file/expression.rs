@@ -70,7 +70,8 @@ pub(super) fn check_expression(
     let in_file = |at: usize| span.start + place_in_string(&source.text[span.clone()], at);
     let refused = |fault: Fault| source.error(in_file(fault.at)..span.end, fault.why);
     if let Some(wrong) = inputs.keys().find(|name| !is_name(name.get_ref())) {
-        let message = "an input is called by letters, digits and `_`, as an expression writes it";
+        let message =
+            "an input name must consist of letters, digits and `_`, so that an expression can refer to it";
         return Err(source.error(wrong.span(), message));
     }
     let known: Vec<&str> = inputs.keys().map(|name| name.get_ref().as_str()).collect();
@@ -83,11 +84,12 @@ pub(super) fn check_expression(
     let mut indicators = Vec::new();
     let mut unread = inputs;
     for name in expression.names() {
-        let (_, input) = unread.remove_entry(name.as_str()).expect("a name that was read is an input's");
+        let (_, input) =
+            unread.remove_entry(name.as_str()).expect("the expression refers only to declared inputs");
         indicators.push(check_input(input, source)?);
     }
     if let Some(name) = unread.keys().next() {
-        let message = format!("the expression does not read {}: take it out", name.get_ref());
+        let message = format!("the expression does not read {}: remove this input", name.get_ref());
         return Err(source.error(name.span(), message));
     }
     let mut indicators = indicators.into_iter();
@@ -158,11 +160,12 @@ pub(super) fn settle(
 /// Parses an expression and lowers it to steps. `known` lists the valid input names.
 fn lower(text: &str, known: &[&str]) -> Result<Lowered, Fault> {
     if let Some(at) = text.find(|character: char| !character.is_ascii()) {
-        return Err(Fault::new(at, "an expression is written in ASCII"));
+        return Err(Fault::new(at, "an expression must contain only ASCII characters"));
     }
     if text.len() > MAX_WRITTEN_BYTES {
         let why = format!(
-            "an expression has at most {MAX_WRITTEN_BYTES} characters; let another policy find a part"
+            "an expression can have at most {MAX_WRITTEN_BYTES} characters; move part of it to another \
+             policy and refer to that with found('policy')"
         );
         return Err(Fault::new(MAX_WRITTEN_BYTES, why));
     }
@@ -174,7 +177,10 @@ fn lower(text: &str, known: &[&str]) -> Result<Lowered, Fault> {
             _ => {}
         }
         if depth > MAX_NESTING {
-            return Err(Fault::new(at, format!("parentheses and choices nest at most {MAX_NESTING} deep")));
+            return Err(Fault::new(
+                at,
+                format!("parentheses and conditionals can nest at most {MAX_NESTING} deep"),
+            ));
         }
     }
     std::thread::scope(|scope| {
@@ -182,7 +188,7 @@ fn lower(text: &str, known: &[&str]) -> Result<Lowered, Fault> {
         let parser = parser.spawn_scoped(scope, || parse(text, known));
         let parser =
             parser.map_err(|error| Fault::new(0, format!("cannot start a thread to parse it: {error}")))?;
-        parser.join().unwrap_or_else(|_| Err(Fault::new(0, "the parser gave up on it")))
+        parser.join().unwrap_or_else(|_| Err(Fault::new(0, "the expression parser panicked")))
     })
 }
 
@@ -190,7 +196,10 @@ fn parse(text: &str, known: &[&str]) -> Result<Lowered, Fault> {
     let parsed = cel::parser::Parser::new().parse_with_source_info(text);
     let (expression, info) = parsed.map_err(|errors| {
         let first = errors.errors.into_iter().next();
-        first.map_or_else(|| Fault::new(0, "it cannot be parsed"), |error| syntax_fault(text, &error))
+        first.map_or_else(
+            || Fault::new(0, "the expression cannot be parsed"),
+            |error| syntax_fault(text, &error),
+        )
     })?;
     let mut lowering = Lowering { text, known, info, lowered: Lowered::default() };
     lowering.lower(&expression)?;
@@ -212,8 +221,8 @@ struct Lowering<'a> {
     lowered: Lowered,
 }
 
-const NO_PLACE: &str = "an expression has numbers, series, comparisons, `&&`, `||`, `!`, `? :`, min, max, abs \
- and found('policy'), and nothing else";
+const NO_PLACE: &str = "an expression can contain numbers, series, comparisons, `&&`, `||`, `!`, `? :`, min, max, abs and \
+     found('policy'), and nothing else";
 
 impl Lowering<'_> {
     /// Returns the byte offset at which an expression node starts.
@@ -249,7 +258,12 @@ impl Lowering<'_> {
     /// Parses a number from its source digits, which avoids floating-point rounding.
     fn number(&self, literal: &LiteralValue, expression: &IdedExpr) -> Result<Quantity, Fault> {
         let at = self.place(expression);
-        let refused = || Fault::new(at, "a number is written as 20 or 0.5, with at most 9 decimal places");
+        let refused = || {
+            Fault::new(
+                at,
+                "a number must be a plain decimal such as 20 or 0.5, with at most 9 decimal places",
+            )
+        };
         match literal {
             LiteralValue::Int(number) => Ok(Quantity::from_i64(*number.inner())),
             LiteralValue::Double(number) => {
@@ -259,7 +273,7 @@ impl Lowering<'_> {
                 Ok(if *number.inner() < 0.0 { size.times(-1) } else { size })
             }
             LiteralValue::Boolean(_) => {
-                Err(Fault::new(at, "true and false say nothing here: leave them out"))
+                Err(Fault::new(at, "the literals true and false are not supported: remove them"))
             }
             LiteralValue::String(_) => Err(Fault::new(at, "text is allowed only in found('policy')")),
             LiteralValue::Bytes(_) | LiteralValue::Null | LiteralValue::UInt(_) => {
@@ -272,7 +286,7 @@ impl Lowering<'_> {
         if !self.known.contains(&name) {
             let near = nearest(name, self.known.iter().copied());
             let hint = near.map_or_else(
-                || "; each series of an expression is named under [policy.inputs]".to_owned(),
+                || "; declare each series of an expression under [policy.inputs]".to_owned(),
                 |near| format!("; did you mean {near}?"),
             );
             return Err(Fault::new(at, format!("{name} is not an input of the policy{hint}")));
@@ -330,8 +344,10 @@ impl Lowering<'_> {
         let is_written = name.starts_with(|first: char| first.is_ascii_alphabetic());
         let known = ["min", "max", "abs", "found"].into_iter();
         let near = nearest(name, known).filter(|_| is_written);
-        let why = near
-            .map_or_else(|| NO_PLACE.to_owned(), |near| format!("there is no {name}; did you mean {near}?"));
+        let why = near.map_or_else(
+            || NO_PLACE.to_owned(),
+            |near| format!("there is no function {name}; did you mean {near}?"),
+        );
         Fault::new(self.start_of(name, at), why)
     }
 
@@ -377,7 +393,8 @@ impl Lowering<'_> {
 }
 
 fn count(operands: usize, at: usize) -> Result<u8, Fault> {
-    u8::try_from(operands).map_err(|_| Fault::new(at, "at most 255 may stand together"))
+    u8::try_from(operands)
+        .map_err(|_| Fault::new(at, "an operator or function can have at most 255 operands"))
 }
 
 /// Maps a byte offset in the value of a TOML string to the offset in its source text, which includes quotes

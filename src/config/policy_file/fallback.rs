@@ -16,9 +16,11 @@ pub(super) fn check_fallback(
     let FallbackText { set_slots, set, choose, pause, resume, after } = text.get_ref();
     let refused = |message: String| Err(source.error(text.span(), message));
     if after.get_ref().0 == Millis::ZERO {
-        return Err(
-            source.error(after.span(), "`after` must be more than 0: a single window may be disputed")
-        );
+        return Err(source.error(
+            after.span(),
+            "`after` must be more than 0, so that a single disputed window does not trigger the \
+                 fallback",
+        ));
     }
     let is_number = matches!(kind, TargetKind::Number { .. });
     let change = match (set_slots, set, choose, pause, resume) {
@@ -28,8 +30,8 @@ pub(super) fn check_fallback(
         (None, None, None, Some(true), None) => Change::Pause,
         (None, None, None, None, Some(true)) => Change::Resume,
         (_, _, _, _, _) => {
-            let one = "a fallback is one of a pool's `set_slots`, a number's `set`, a choice's `choose`, and a switch's \
-                       `pause = true` and `resume = true`";
+            let one = "a fallback needs exactly one of `set_slots` (for a pool), `set` (for a number), `choose` \
+                 (for a choice), `pause = true` or `resume = true` (for a switch)";
             return refused(one.to_owned());
         }
     };
@@ -37,7 +39,9 @@ pub(super) fn check_fallback(
         (
             Change::SetSlots(amount),
             TargetKind::Pool { min, max, .. } | TargetKind::Number { min, max, .. },
-        ) if !(*min..=*max).contains(&amount) => refused(format!("the target may have {min} to {max}")),
+        ) if !(*min..=*max).contains(&amount) => {
+            refused(format!("the fallback value must be within the target's limits, {min} to {max}"))
+        }
         (Change::Choose(choice), TargetKind::Choice { values, .. }) if !values.contains(&choice) => {
             refused(format!("{choice} is not one of the target's values"))
         }
@@ -46,11 +50,11 @@ pub(super) fn check_fallback(
         | (Change::Pause | Change::Resume, TargetKind::Switch { .. }) => {
             Ok(Fallback { change, after: after.get_ref().0 })
         }
-        (_, TargetKind::Pool { .. }) => refused("the target is a pool: `set_slots`".to_owned()),
-        (_, TargetKind::Number { .. }) => refused("the target is a number: `set`".to_owned()),
-        (_, TargetKind::Choice { .. }) => refused("the target is a choice: `choose`".to_owned()),
+        (_, TargetKind::Pool { .. }) => refused("the target is a pool: use `set_slots`".to_owned()),
+        (_, TargetKind::Number { .. }) => refused("the target is a number: use `set`".to_owned()),
+        (_, TargetKind::Choice { .. }) => refused("the target is a choice: use `choose`".to_owned()),
         (_, TargetKind::Switch { .. }) => {
-            refused("the target is a switch: `pause = true` or `resume = true`".to_owned())
+            refused("the target is a switch: use `pause = true` or `resume = true`".to_owned())
         }
         (_, TargetKind::Tasks { .. } | TargetKind::Notice | TargetKind::Removed) => {
             refused("the target has no state to fall back to".to_owned())

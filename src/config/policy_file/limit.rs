@@ -43,7 +43,7 @@ impl de::Visitor<'_> for Visitor {
     type Value = LimitText;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a whole number from 0 to 4294967295, or a rule such as \"4 * initial\"")
+        f.write_str("a whole number from 0 to 4294967295, or a formula such as \"4 * initial\"")
     }
 
     fn visit_i64<E: de::Error>(self, number: i64) -> Result<LimitText, E> {
@@ -52,7 +52,8 @@ impl de::Visitor<'_> for Visitor {
     }
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<LimitText, E> {
-        let why = "a rule computes a number from `initial` with + - * /, min and max, such as \"max(1, initial / 2)\"";
+        let why = "a formula must compute a number from `initial` with + - * /, min and max, such as \"max(1, \
+             initial / 2)\"";
         rule(text, "initial").map(LimitText::Rule).ok_or_else(|| E::custom(why))
     }
 }

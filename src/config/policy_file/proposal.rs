@@ -167,9 +167,12 @@ impl Listing {
                     proposal.unchanged += 1;
                 }
                 _ if named.contains(&target.id) => {
-                    keep("gone from the engine, but a policy names it; remove both by hand");
+                    keep("no longer exists in the engine, but a policy refers to it; remove both by hand");
                 }
-                None => keep("gone from the engine, but it has a table of its own; remove that by hand"),
+                None => keep(
+                    "no longer exists in the engine, but it is defined in a separate table; remove that \
+                     table by hand",
+                ),
                 Some(row) => {
                     edits.extend(cuts(source.text, row).map(|cut| (cut, String::new())));
                     proposal.removed.insert(target.id.clone());

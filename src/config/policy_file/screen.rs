@@ -16,7 +16,7 @@ const BAD_NAME: &str =
     "not added, because its name is empty, has control characters or is longer than 255 bytes";
 const TAKEN_NAME: &str = "not added, because another target already has this `id`";
 const BAD_SIZE: &str =
-    "not added, because the `min`, `max` or `max_step` of its table cannot hold for its size";
+    "not added, because its size conflicts with the `min`, `max` or `max_step` of its table";
 const BAD_TEMPLATE: &str = "not added, because a policy with `for_each` does not fit its name or limits; change the policy, or name the target in `except`";
 
 /// A discovered item, as its row would describe it.

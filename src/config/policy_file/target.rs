@@ -50,7 +50,10 @@ fn check_amount(text: &Spanned<AmountText>, source: Source<'_>) -> Result<Target
     let initial = initial.ok_or_else(|| source.error(text.span(), "missing field `initial`"))?;
     let limit = |key: &str, limit: &LimitText| {
         let wrong = || {
-            source.error(text.span(), format!("the rule for `{key}` gives no number from 0 to 4294967295"))
+            source.error(
+                text.span(),
+                format!("the formula for `{key}` does not evaluate to a number from 0 to 4294967295"),
+            )
         };
         limit.of(initial).ok_or_else(wrong)
     };
@@ -66,7 +69,9 @@ impl TargetText {
     pub(super) fn kind(&self, source: Source<'_>) -> Result<TargetKind, ConfigError> {
         let pool = self.pool.as_ref().map(|pool| match pool.get_ref().unit {
             None => Ok((check_amount(pool, source)?, pool.span())),
-            Some(_) => Err(source.error(pool.span(), "a pool counts slots; what has a `unit` is a `number`")),
+            Some(_) => {
+                Err(source.error(pool.span(), "a pool counts slots and has no `unit`; use `number` instead"))
+            }
         });
         let switch = self.switch.as_ref().map(|switch| {
             let initially_paused = match switch.initially {
@@ -91,8 +96,8 @@ impl TargetText {
         let notice = stated(self.notice.as_ref(), TargetKind::Notice, source)?;
         let mut kinds = [pool, switch, tasks, number, choice, notice].into_iter().flatten();
         let (Some((kind, span)), None) = (kinds.next(), kinds.next()) else {
-            let message = "a target is one of a `pool`, a `switch`, `tasks`, a `number`, a `choice` and \
-                           `notice = true`";
+            let message = "a target needs exactly one of `pool`, `switch`, `tasks`, `number`, `choice` or `notice = \
+                 true`";
             return Err(source.error(self.id.span(), message));
         };
         check_kind(&kind).map_err(|why| source.error(span, why))?;
@@ -112,7 +117,7 @@ impl TargetText {
             None => None,
         };
         if !(1..=MAX_PLANS_PER_HOUR).contains(self.plans_per_hour.get_ref()) {
-            let message = "plans_per_hour must be 1 to 3600; leave the target out to never plan for it";
+            let message = "plans_per_hour must be 1 to 3600; to never plan for a target, remove it";
             return Err(source.error(self.plans_per_hour.span(), message));
         }
         Ok(FileTarget {
@@ -137,7 +142,7 @@ pub(super) fn check_owner(
 ) -> Result<Option<String>, ConfigError> {
     let Some(owner) = owner else { return Ok(None) };
     if !(1..=MAX_OWNER_NAME_BYTES).contains(&owner.get_ref().len()) {
-        let message = "`owner` is the name of one of the root's owners: 1 to 128 bytes";
+        let message = "`owner` must be the name of one of the root's owners, with 1 to 128 bytes";
         return Err(source.error(owner.span(), message));
     }
     Ok(Some(owner.into_inner()))
@@ -150,10 +155,10 @@ fn check_seen(
 ) -> Result<Vec<Selector>, ConfigError> {
     let Some(seen) = seen else { return Ok(Vec::new()) };
     if !matches!(kind, TargetKind::Pool { .. } | TargetKind::Number { .. }) {
-        return Err(source.error(seen.span(), "only a pool and a number are `seen` by series"));
+        return Err(source.error(seen.span(), "`seen` applies only to pools and numbers"));
     }
     if !(1..=MAX_SEEN_SERIES).contains(&seen.get_ref().len()) {
-        let message = "`seen` names 1 to 8 series that add up to the pool's slots, or to the number";
+        let message = "`seen` must list 1 to 8 series whose sum is the pool's slots or the number's value";
         return Err(source.error(seen.span(), message));
     }
     seen.into_inner().into_iter().map(|series| check_series(series, source)).collect()
@@ -166,9 +171,10 @@ pub(super) fn check_cooldown(
 ) -> Result<Millis, ConfigError> {
     let span = cooldown.get_ref().0;
     if span > REMEMBERED {
-        return Err(
-            source.error(cooldown.span(), "a cooldown is at most 1h: plans are remembered for so long")
-        );
+        return Err(source.error(
+            cooldown.span(),
+            "a cooldown must be at most 1h, because the plan history covers only that long",
+        ));
     }
     Ok(span)
 }

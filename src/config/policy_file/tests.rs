@@ -98,7 +98,7 @@ fn the_example_states_the_defaults() {
 #[test]
 fn every_example_is_the_same_genesis_once_written() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/policies");
-    for example in std::fs::read_dir(folder).expect("the folder is there") {
+    for example in std::fs::read_dir(folder).expect("the directory exists") {
         let file = PolicyFile::read(&example.expect("it can be listed").path()).expect("it is valid");
         let genesis = file.genesis(&completion_for(&file)).expect("every target has an agent");
         let written = PolicyFile::parse("written.toml", &policy_text(&genesis)).expect("it is valid");
@@ -148,7 +148,7 @@ fn a_conservation_check_is_a_policy_without_an_action_over_one_source() {
     assert!(file.notes().is_empty());
     let rows = [
         ("source = \"engine\"\n", "", (1, 1), "missing field `source`"),
-        ("\"there\"", "\"\"", (6, 18), "a metric's name has 1 to 255 bytes"),
+        ("\"there\"", "\"\"", (6, 18), "a metric name must have 1 to 255 bytes"),
         (
             "name = \"out\"",
             "name = \"out\", source = \"other\"",
@@ -158,7 +158,7 @@ fn a_conservation_check_is_a_policy_without_an_action_over_one_source() {
         ("1.5", "-1", (7, 13), "tolerance must not be below zero"),
         ("\"1m\"", "\"9s\"", (8, 8), "over must be 1 to 360 windows"),
         ("\"1m\"", "\"61m\"", (8, 8), "over must be 1 to 360 windows"),
-        ("\"adds-up\"", "\"adds up\"", (2, 8), "a policy's name has 1 to 64 characters"),
+        ("\"adds-up\"", "\"adds up\"", (2, 8), "a policy name must have 1 to 64 characters"),
     ];
     for (part, instead, place, message) in rows {
         let error = PolicyFile::parse("check.toml", &CHECK.replacen(part, instead, 1)).expect_err(message);
@@ -166,7 +166,8 @@ fn a_conservation_check_is_a_policy_without_an_action_over_one_source() {
         let (line, column) = place;
         assert_eq!(error.place(), Some(Place { line, column }), "{message}");
     }
-    let error = PolicyFile::parse("check.toml", &[CHECK, CHECK].concat()).expect_err("it stands twice");
+    let error =
+        PolicyFile::parse("check.toml", &[CHECK, CHECK].concat()).expect_err("the name appears twice");
     assert!(
         error.to_string().contains("adds-up is already the name of a policy or another check"),
         "{error}"
@@ -260,35 +261,35 @@ fn what_is_wrong_is_said_with_its_place() {
             "pool = { initial = 3, min = 2, max = 12, max_step = 3 }\n",
             "",
             (5, 6),
-            "one of a `pool`, a `switch`, `tasks`, a `number`",
+            "exactly one of `pool`, `switch`, `tasks`, `number`",
         ),
-        ("cooldown = \"2m\"", "cooldown = \"61m\"", (7, 12), "a cooldown is at most 1h"),
+        ("cooldown = \"2m\"", "cooldown = \"61m\"", (7, 12), "a cooldown must be at most 1h"),
         ("plans_per_hour = 6", "plans_per_hour = 0", (8, 18), "plans_per_hour must be 1 to 3600"),
         ("plans_per_hour = 6", "plans_per_hour = 6\nagent = \"ff\"", (9, 9), "64 lower-case hexadecimal"),
         ("\"running\"", "\"runing\"", (12, 24), "`runing` is not known here; did you mean `running`?"),
-        ("name = \"backlog\"", "name = \"back log\"", (17, 8), "a policy's name has 1 to 64 characters"),
-        ("\"waiting\"", "\"\"", (18, 19), "a metric's name has 1 to 255 bytes"),
+        ("name = \"backlog\"", "name = \"back log\"", (17, 8), "a policy name must have 1 to 64 characters"),
+        ("\"waiting\"", "\"\"", (18, 19), "a metric name must have 1 to 255 bytes"),
         ("\"extract_pool\"", "1.5", (18, 57), "expected a string, an integer, true or false"),
         ("\"last\"", "\"lst\"", (19, 13), "`lst` is not known here; did you mean `last`?"),
         ("statistic = \"last\"\n", "", (16, 1), "missing field `statistic`"),
         ("above = 20, ", "", (20, 8), "one of `above`, `below`, `absent`"),
         ("above = 20, ", "above = 20, below = 1, ", (20, 8), "one of `above`, `below`, `absent`"),
         (", until = 5", "", (20, 8), "`until` is missing"),
-        ("until = 5", "until = 20", (20, 30), "`until` lies on the healthy side"),
+        ("until = 5", "until = 20", (20, 30), "`until` must be on the healthy side"),
         ("above = 20, ", "abov = 20, ", (20, 10), "did you mean `above`?"),
         ("above = 20, until = 5", "absent = 0.5", (20, 19), "1 to 1000, with at most three decimal places"),
         ("above = 20, until = 5", "absent = 1.0005", (20, 19), "at most three decimal places"),
-        ("above = 20, until = 5", "absent = 2, for = \"1s\"", (20, 28), "no `for`"),
-        ("above = 20, until = 5", "absent = 2, until = 1", (20, 30), "no `until`"),
+        ("above = 20, until = 5", "absent = 2, for = \"1s\"", (20, 28), "remove `for`"),
+        ("above = 20, until = 5", "absent = 2, until = 1", (20, 30), "remove `until`"),
         ("target = \"pool\"", "target = \"poll\"", (21, 19), "there is no target poll; did you mean pool?"),
-        ("target = \"pool\"", "target = \"switch\"", (21, 41), "switch is a switch: it is changed by"),
-        ("add_slots = 3", "pause = true", (21, 35), "pool is a pool: it is changed by"),
-        ("add_slots = 3", "pause = false", (21, 35), "leave it out instead of writing false"),
+        ("target = \"pool\"", "target = \"switch\"", (21, 41), "switch is a switch: use"),
+        ("add_slots = 3", "pause = true", (21, 35), "pool is a pool: use"),
+        ("add_slots = 3", "pause = false", (21, 35), "omit it instead of setting it to false"),
         ("add_slots = 3", "add_slots = 0", (21, 39), "adding 0 changes nothing"),
-        ("add_slots = 3", "add_slots = -4", (21, 39), "one plan may move pool by at most 3"),
-        ("add_slots = 3", "set_slots = 13", (21, 39), "pool may be 2 to 12"),
-        ("add_slots = 3, ", "", (21, 8), "an action is one of"),
-        ("add_slots = 3", "add_slots = 3, set_slots = 5", (21, 8), "an action is one of"),
+        ("add_slots = 3", "add_slots = -4", (21, 39), "one plan may change pool by at most 3"),
+        ("add_slots = 3", "set_slots = 13", (21, 39), "the value of pool must be from 2 to 12"),
+        ("add_slots = 3, ", "", (21, 8), "an action needs exactly one of"),
+        ("add_slots = 3", "add_slots = 3, set_slots = 5", (21, 8), "an action needs exactly one of"),
         ("\"low\"", "\"lo\"", (21, 66), "did you mean `low`?"),
         ("\"low\"", "\"low\", expiry = \"1s\"", (21, 82), "at least activation_limit (20s)"),
         ("\"low\"", "\"low\", expiry = \"25h\"", (21, 82), "at most 24h"),
@@ -312,13 +313,13 @@ fn what_is_wrong_is_said_with_its_place() {
 #[test]
 fn only_what_has_an_amount_is_seen_by_series() {
     let rows = [
-        ("max_step = 3 }", "max_step = 3 }\nseen = []", (7, 8), "`seen` names 1 to 8 series"),
+        ("max_step = 3 }", "max_step = 3 }\nseen = []", (7, 8), "`seen` must list 1 to 8 series"),
         ("max_step = 3 }", "max_step = 3 }\nseen = [{ name = \"\" }]", (7, 18), "1 to 255 bytes"),
         (
             "\"running\" }",
             "\"running\" }\nseen = [{ name = \"on\" }]",
             (13, 8),
-            "only a pool and a number are `seen`",
+            "`seen` applies only to pools and numbers",
         ),
     ];
     for (part, instead, (line, column), words) in rows {
@@ -332,15 +333,15 @@ fn only_what_has_an_amount_is_seen_by_series() {
 fn tasks_are_retried_and_nothing_else() {
     let good = GOOD.replace("target = \"pool\", add_slots = 3", "target = \"tasks\", retry = true");
     let file = PolicyFile::parse("good.toml", &good).expect("tasks can be retried");
-    let action = file.policies()[0].action.as_ref().expect("it has one");
+    let action = file.policies()[0].action.as_ref().expect("the policy has an action");
     assert_eq!(action.change, Change::Retry);
     let rows = [
         ("most = 20", "most = 101", "most must be from 1 to 100"),
         ("\"10m\"", "\"0s\"", "within more than 0"),
-        ("\"tasks\", retry", "\"pool\", retry", "pool is a pool: it is changed by"),
-        ("retry = true", "add_slots = 3", "tasks are tasks: they are told to run again by `retry`"),
-        ("retry = true", "pause = true", "tasks are tasks: they are told to run again by `retry`"),
-        ("\"low\"", "\"low\", on_stale = \"rollback\"", "a retry or a notice cannot be taken back"),
+        ("\"tasks\", retry", "\"pool\", retry", "pool is a pool: use"),
+        ("retry = true", "add_slots = 3", "tasks is a set of tasks: use `retry`"),
+        ("retry = true", "pause = true", "tasks is a set of tasks: use `retry`"),
+        ("\"low\"", "\"low\", on_stale = \"rollback\"", "a retry or a notice cannot be rolled back"),
     ];
     for (part, instead, words) in rows {
         let error = PolicyFile::parse("bad.toml", &good.replace(part, instead)).expect_err(instead);
@@ -376,10 +377,14 @@ fn a_detector_is_a_condition_and_what_does_not_fit_it_is_named() {
     }
     let bad = [
         ("unusual = \"strange\"", "last", "did you mean `range`?"),
-        ("unusual = \"holt\", for = \"5m\"", "last", "no `for`"),
-        ("unusual = \"level-shift\", sensitivity = \"high\"", "last", "for `novelty` and `outlier`"),
-        ("reaches = { limit = 1, within = \"4h\" }, sensitivity = \"low\"", "last", "with `unusual` only"),
-        ("unusual = \"holt\", above = 5", "last", "it goes with `for` and nothing else"),
+        ("unusual = \"holt\", for = \"5m\"", "last", "remove `for`"),
+        ("unusual = \"level-shift\", sensitivity = \"high\"", "last", "only to `novelty` and `outlier`"),
+        (
+            "reaches = { limit = 1, within = \"4h\" }, sensitivity = \"low\"",
+            "last",
+            "only be used with `unusual`",
+        ),
+        ("unusual = \"holt\", above = 5", "last", "it can only be combined with `for`"),
         ("unusual = \"holt\", reaches = { limit = 1, within = \"4h\" }", "last", "one detector"),
         ("unusual = \"frozen\"", "increase", "is a level"),
         ("burns = { objective = 1, of = { name = \"jobs\" } }", "increase", "above 0 and below 1"),
@@ -408,20 +413,20 @@ fn every_kind_of_action_is_read_written_and_refused_where_it_does_not_fit() {
             "secondery is not one of the values of payments/route: primary, secondary; did you mean secondary?",
         ),
         ("choose = \"secondary\"", "choose = \"two words\"", "1 to 64 characters"),
-        ("choose = \"secondary\"", "pause = true", "payments/route is a choice: it is changed by `choose`"),
+        ("choose = \"secondary\"", "pause = true", "payments/route is a choice: use `choose`"),
         ("initial = \"primary\"", "initial = \"other\"", "initial must be one of the values"),
         ("[\"primary\", \"secondary\"]", "[\"primary\", \"primary\"]", "a name stands twice"),
         ("[\"primary\", \"secondary\"]", "[\"primary\"]", "values must be 2 to 32 names"),
-        ("add = -2", "add_slots = -2", "reports/runs-at-once is a number: say `add` or `set`"),
-        ("add_slots = 2", "add = 2", "queue/workers is a pool: say `add_slots` or `set_slots`"),
+        ("add = -2", "add_slots = -2", "reports/runs-at-once is a number: use `add` or `set`"),
+        ("add_slots = 2", "add = 2", "queue/workers is a pool: use `add_slots` or `set_slots`"),
         ("add = -2", "add = -5", "by at most 4"),
-        ("set = 10", "set = 61", "ingest/starts-a-minute may be 6 to 60"),
+        ("set = 10", "set = 61", "the value of ingest/starts-a-minute must be from 6 to 60"),
         ("\"runs at once\"", "\"\"", "unit must have 1 to 64 bytes"),
         ("initial = 8", "initial = 17", "min <= initial <= max must hold"),
-        ("notice = true", "notice = false", "leave it out instead of writing false"),
-        ("notify = true", "notify = true, on_stale = \"rollback\"", "a notice cannot be taken back"),
-        ("notify = true", "notify = true, max_step = 2", "`max_step` applies to slots and numbers"),
-        ("notify = true", "retry = true", "people/on-call is a notice: people are told by `notify`"),
+        ("notice = true", "notice = false", "omit it instead of setting it to false"),
+        ("notify = true", "notify = true, on_stale = \"rollback\"", "a notice cannot be rolled back"),
+        ("notify = true", "notify = true, max_step = 2", "`max_step` applies only to pools and numbers"),
+        ("notify = true", "retry = true", "people/on-call is a notice: use `notify`"),
     ];
     for (part, instead, words) in rows {
         assert!(ACTIONS.contains(part), "{part:?} is not in the file");
@@ -434,28 +439,30 @@ fn every_kind_of_action_is_read_written_and_refused_where_it_does_not_fit() {
 fn a_pool_is_scaled_by_a_capacity_model_and_nothing_else() {
     let text = include_str!("../../../examples/policies/scaling.toml");
     let file = PolicyFile::parse("scaling.toml", text).expect("the example is valid");
-    let Condition::Capacity(capacity) = &file.policies()[0].condition else { panic!("it is a model") };
+    let Condition::Capacity(capacity) = &file.policies()[0].condition else {
+        panic!("the condition is a capacity model")
+    };
     assert_eq!((capacity.utilization_milli, capacity.drain), (1000, Millis::from_secs(60)));
     assert_eq!(file.policies()[0].action.as_ref().map(|action| action.change), Some(Change::Scale));
     let rows = [
-        ("utilization = 1", "utilization = 1.5", "a share from 0.001 to 1"),
-        ("utilization = 1", "utilization = 0.0005", "a share from 0.001 to 1"),
+        ("utilization = 1", "utilization = 1.5", "a fraction from 0.001 to 1"),
+        ("utilization = 1", "utilization = 0.0005", "a fraction from 0.001 to 1"),
         ("drain = \"1m\"", "drain = \"0s\"", "`drain` must be more than 0"),
         ("keep = \"30s\"", "keep = \"61m\"", "at most 1h"),
         ("keep = \"30s\"", "", "missing field `keep`"),
         ("lead = ", "led = ", "`led` is not known here; did you mean `lead`?"),
         ("statistic = \"increase\"", "statistic = \"last\"", "the statistic must be increase"),
         ("scale = true", "add_slots = 3", "only scale can follow from a capacity model"),
-        ("scale = true", "scale = false", "leave it out"),
+        ("scale = true", "scale = false", "omit it"),
         (
             "[policy.when.capacity]",
             "[policy.when]\nabove = 3\n[policy.when.capacity]",
-            "a condition is one of",
+            "a condition needs exactly one of",
         ),
         (
             "[policy.when.capacity]",
             "[policy.when]\nfor = \"3s\"\n[policy.when.capacity]",
-            "no `until` and no `for`",
+            "remove `until` and `for`",
         ),
     ];
     for (part, instead, words) in rows {
@@ -463,7 +470,8 @@ fn a_pool_is_scaled_by_a_capacity_model_and_nothing_else() {
         assert!(error.place().is_some() && error.message().contains(words), "{instead}: {error}");
     }
     let other = GOOD.replace("add_slots = 3", "scale = true");
-    let error = PolicyFile::parse("bad.toml", &other).expect_err("a threshold does not say how many");
+    let error =
+        PolicyFile::parse("bad.toml", &other).expect_err("a threshold does not determine a slot count");
     assert!(error.message().contains("scale needs a capacity model"), "{error}");
 }
 
@@ -476,7 +484,7 @@ fn what_lies_in_no_one_place_is_said_without_one() {
         )
     };
     let text: String = (0..256).map(target).collect();
-    let error = PolicyFile::parse("many.toml", &text).expect_err("one head cannot hold so long names");
+    let error = PolicyFile::parse("many.toml", &text).expect_err("the names are too long for one head");
     assert_eq!(error.place(), None);
     assert!(error.message().contains("too long for one head"), "{error}");
 }
@@ -518,7 +526,7 @@ fn a_policy_is_in_shadow_unless_it_says_that_it_acts() {
     for (written, expected) in rows {
         let text = GOOD.replace("risk = \"low\"", &format!("risk = \"low\"{written}"));
         let file = PolicyFile::parse("good.toml", &text).expect(written);
-        let action = file.policies()[0].action.as_ref().expect("it has one");
+        let action = file.policies()[0].action.as_ref().expect("the policy has an action");
         assert_eq!(action.controls, expected, "{written}");
     }
 }
@@ -527,7 +535,7 @@ fn a_policy_is_in_shadow_unless_it_says_that_it_acts() {
 fn a_policy_that_cannot_act_is_noted() {
     let rows = [
         ("", Some("in shadow")),
-        (", mode = \"act\"", Some("`if_worse = \"keep\"` leaves them")),
+        (", mode = \"act\"", Some("set `if_worse = \"keep\"` to keep them")),
         (", mode = \"act\", if_worse = \"keep\"", None),
         (", mode = \"act\", judged = false, down = false", None),
         (", mode = \"act\", up = false", Some("never acts")),
@@ -548,24 +556,24 @@ fn controls_that_do_not_fit_are_refused_where_they_stand() {
     let switch = "then = { target = \"switch\", pause = true, cooldown = \"5m\", risk = \"low\"";
     let rows = [
         (then, ", mode = \"on\"", "shadow"),
-        (then, ", max_step = 0", "max_step is from 1 to what the target allows (3)"),
-        (then, ", max_step = 4", "max_step is from 1 to what the target allows (3)"),
-        (then, ", max_step = 2", "3 at once is more than max_step allows"),
+        (then, ", max_step = 0", "max_step must be from 1 to the target's max_step (3)"),
+        (then, ", max_step = 4", "max_step must be from 1 to the target's max_step (3)"),
+        (then, ", max_step = 2", "a step of 3 is more than max_step allows"),
         (then, ", max_stap = 2", "did you mean `max_step`?"),
-        (switch, ", max_step = 2", "`max_step` applies to slots and numbers, and switch has neither"),
-        (switch, ", up = true", "`up` applies to slots and numbers, and switch has neither"),
-        (switch, ", down = false", "`down` applies to slots and numbers, and switch has neither"),
+        (switch, ", max_step = 2", "`max_step` applies only to pools and numbers, and switch is neither"),
+        (switch, ", up = true", "`up` applies only to pools and numbers, and switch is neither"),
+        (switch, ", down = false", "`down` applies only to pools and numbers, and switch is neither"),
         (
             switch,
             ", down_after_up = \"1m\"",
-            "`down_after_up` applies to slots and numbers, and switch has neither",
+            "`down_after_up` applies only to pools and numbers, and switch is neither",
         ),
-        (then, ", dead_band = 4", "a dead band is from 1 to the largest step (3)"),
-        (then, ", up_dead_band = 4", "a dead band is from 1 to the largest step (3)"),
-        (then, ", dead_band = 0", "a dead band is from 1 to the largest step (3)"),
-        (then, ", plans_per_hour = 0", "a limit per hour is at least 1"),
-        (then, ", up_per_hour = 0", "a limit per hour is at least 1"),
-        (then, ", up_after_down = \"2h\"", "at most 1h: plans are remembered for so long"),
+        (then, ", dead_band = 4", "a dead band must be from 1 to the largest step (3)"),
+        (then, ", up_dead_band = 4", "a dead band must be from 1 to the largest step (3)"),
+        (then, ", dead_band = 0", "a dead band must be from 1 to the largest step (3)"),
+        (then, ", plans_per_hour = 0", "a limit per hour must be at least 1"),
+        (then, ", up_per_hour = 0", "a limit per hour must be at least 1"),
+        (then, ", up_after_down = \"2h\"", "at most 1h, because the plan history covers only that long"),
         (then, ", if_worse = \"shrug\"", "rollback"),
     ];
     for (action, written, words) in rows {

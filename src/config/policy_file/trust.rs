@@ -49,15 +49,15 @@ pub(super) fn check_witnesses(
     let refused = |message: String| source.error(written.clone(), message);
     let names = policy.action.as_ref().map(|action| action.witnesses.as_slice()).unwrap_or_default();
     if names.len() > MAX_WITNESSES {
-        return Err(refused(format!("a policy has at most {MAX_WITNESSES} witnesses")));
+        return Err(refused(format!("a policy can have at most {MAX_WITNESSES} witnesses")));
     }
     for (place, name) in names.iter().enumerate() {
         if names[..place].contains(name) {
-            return Err(refused(format!("{name} appears there twice")));
+            return Err(refused(format!("{name} appears twice in `witness`")));
         }
         let Some(witness) = policies.iter().find(|policy| policy.name == *name) else {
             let hint = did_you_mean(name, policies.iter().map(|policy| policy.name.as_str()));
-            return Err(refused(format!("there is no policy {name} to be a witness{hint}")));
+            return Err(refused(format!("there is no policy {name} to use as a witness{hint}")));
         };
         check_witness(policy, witness).map_err(|why| refused(why.to_owned()))?;
     }
@@ -79,8 +79,8 @@ pub(super) fn check_approvals(then: &ThenText, source: Source<'_>) -> Result<App
     let most = u32::try_from(MAX_OPERATORS).unwrap_or(u32::MAX);
     if !(fewest.max(1)..=most).contains(&needed) || within == Millis::ZERO {
         let message = format!(
-            "`needed` is from {} to {most} at this risk, and `within` more than 0; a policy of low risk that needs no \
-             approval leaves `approvals` out",
+            "`needed` must be from {} to {most} at this risk, and `within` must be more than 0; for a \
+             low-risk policy that needs no approval, omit `approvals`",
             fewest.max(1)
         );
         return Err(source.error(written.span(), message));
@@ -167,7 +167,7 @@ when = { above = 1, until = 0 }
         ];
         for (written, approvals, expiry) in rows {
             let file = PolicyFile::parse("good.toml", &GOOD.replace("\"high\"", written)).expect(written);
-            let action = file.policies()[0].action.as_ref().expect("it acts");
+            let action = file.policies()[0].action.as_ref().expect("the policy has an action");
             assert_eq!((action.controls.approvals, action.expiry), (approvals, expiry), "{written}");
         }
     }
@@ -185,7 +185,7 @@ when = { above = 1, until = 0 }
             ),
             (then, "risk = \"high\", witness = 3", 21, "the name of a policy, or a list of such names"),
             (then, "risk = \"high\", approvals = { needed = 1 }", 21, "from 2 to 64 at this risk"),
-            (then, "risk = \"low\", approvals = { needed = 0 }", 21, "leaves `approvals` out"),
+            (then, "risk = \"low\", approvals = { needed = 0 }", 21, "omit `approvals`"),
             (then, "risk = \"high\", approvals = { within = \"0s\" }", 21, "more than 0"),
             (then, "risk = \"high\", approvals = { neded = 2 }", 21, "did you mean `needed`?"),
             (then, "risk = \"high\", expiry = \"15m\"", 21, "agents refuse expired plans"),

@@ -28,11 +28,11 @@ fn flags(line: &[&str]) -> ReplicaFlags {
 /// Resolves the flags together with a replica file that contains `text`. The file's directory also contains a
 /// database URL with a password.
 fn resolve(text: &str, line: &[&str]) -> (PathBuf, Result<ReplicaConfig, ConfigError>) {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let file = folder.path().join("replica.toml");
-    fs::write(&file, text).expect("the folder is writable");
+    fs::write(&file, text).expect("the directory is writable");
     fs::write(folder.path().join("database.url"), "postgres://user:secret@/one\n")
-        .expect("the folder is writable");
+        .expect("the directory is writable");
     let mut flags = flags(line);
     flags.config = Some(file);
     (folder.path().to_owned(), ReplicaConfig::resolve(flags))
@@ -64,8 +64,8 @@ fn a_flag_goes_before_the_file() {
     ];
     let (folder, config) = resolve(REPLICA_EXAMPLE, &line);
     let config = config.expect("it is valid");
-    assert_eq!(config.data_dir, Path::new("elsewhere"), "relative to the working folder");
-    assert_eq!(config.key_file, folder.join("replica.key"), "relative to the file's");
+    assert_eq!(config.data_dir, Path::new("elsewhere"), "relative to the working directory");
+    assert_eq!(config.key_file, folder.join("replica.key"), "relative to the file's directory");
     assert_eq!((config.peers, config.log), (vec!["a:1".to_owned(), "b:2".to_owned()], LogFormat::Json));
     assert_eq!(config.database.as_ref().map(super::DatabaseUrl::reveal), Some("postgres:///other"));
 }
@@ -77,7 +77,7 @@ fn what_is_missing_is_named_with_all_three_ways_to_give_it() {
     let error = config.expect_err("the key is missing");
     assert_eq!(
         error.message(),
-        "key_file is not set: give --key-file, QUORATE_KEY_FILE, or key_file in the replica file"
+        "key_file is not set: set --key-file, QUORATE_KEY_FILE, or key_file in the replica file"
     );
     let error = ReplicaConfig::resolve(flags(&["--peers", "a:1"])).expect_err("everything is missing");
     assert!(error.to_string().starts_with("command line: data_dir is not set"), "{error}");
@@ -169,18 +169,18 @@ fn an_address_beyond_this_machine_needs_a_certificate_and_tokens() {
 
 #[test]
 fn a_url_file_that_others_can_read_is_accepted_with_a_warning() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let [config, url] = ["replica.toml", "database.url"].map(|name| folder.path().join(name));
-    fs::write(&config, REPLICA_EXAMPLE).expect("it is ours");
-    fs::write(&url, "postgres:///one\n").expect("it is ours");
+    fs::write(&config, REPLICA_EXAMPLE).expect("the directory is writable");
+    fs::write(&url, "postgres:///one\n").expect("the directory is writable");
     let set_mode = |path: &Path, mode| {
-        fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("it is ours");
+        fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("the test owns the path");
     };
     set_mode(folder.path(), 0o755);
     for (mode, warned) in [(0o644, 1), (0o640, 0)] {
         set_mode(&url, mode);
         let flags = ReplicaFlags { config: Some(config.clone()), ..ReplicaFlags::default() };
-        let config = ReplicaConfig::resolve(flags).expect("it is as before");
+        let config = ReplicaConfig::resolve(flags).expect("the configuration is still accepted");
         assert!(config.database.is_some());
         let warnings = config.warnings();
         assert!(

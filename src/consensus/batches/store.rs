@@ -105,7 +105,7 @@ impl Store {
     /// the batch's submitter.
     pub(super) fn runs(&self, commands: &[Command]) -> Vec<(ReplicaIndex, Run)> {
         let commands = &commands[..commands.len().min(u16::MAX.into())];
-        let short = |number| u16::try_from(number).expect("neither blocks nor batches are longer");
+        let short = |number| u16::try_from(number).expect("block and batch lengths fit in a u16");
         let is_same = |(one, other): &(&Command, &Command)| one == other;
         let (mut runs, mut covered, mut next) = (Vec::new(), 0, 0);
         while let Some(command) = commands.get(next) {
@@ -147,13 +147,13 @@ impl Store {
     }
 
     fn remove(&mut self, digest: &Digest) {
-        let batch = self.batches.remove(digest).expect("only what is kept is removed");
+        let batch = self.batches.remove(digest).expect("only stored batches are removed");
         for anchor in &batch.anchors {
             self.anchors.remove(anchor);
         }
         let account = self.accounts.entry(batch.submitter).or_default();
         let place = account.batches.iter().position(|(_, kept)| kept == digest);
-        account.batches.remove(place.expect("each batch is in its submitter's account"));
+        account.batches.remove(place.expect("each stored batch is listed under its submitter"));
         account.commands -= batch.commands.len();
         account.bytes -= batch.bytes;
     }

@@ -85,13 +85,16 @@ fn a_submitter_of_two_forms_has_its_commands_carried_for_longer_each_time() {
     let mut named_at = Vec::new();
     for view in 0..20 {
         let (now, whole) = (FIRST_PENALTY.times(view), proposal(view, commands(0..9)));
-        assert!(leader.outline(now, SUBMITTER, &whole).is_some(), "only the peer that lacked it");
+        assert!(
+            leader.outline(now, SUBMITTER, &whole).is_some(),
+            "the penalty applies only to the peer that lacked the batch"
+        );
         let Some(outline) = leader.outline(now, PEER, &whole) else { continue };
         named_at.push(view);
         peer.handle(now, LEADER, outline);
         peer.handle_timer(now.plus(WAIT));
         let [Refuse(LEADER, Rejected::BatchMissing), Ask(LEADER, missing)] = &outputs(&mut peer)[..] else {
-            panic!("it asks")
+            panic!("the peer should request the missing batch")
         };
         (0..3).for_each(|_| leader.handle(now, PEER, missing.clone()));
         assert_eq!(outputs(&mut leader), [Answer(PEER, whole)]);

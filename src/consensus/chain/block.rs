@@ -92,7 +92,7 @@ impl BorshDeserialize for Payload {
         let rows: Vec<(Vec<u8>, u32)> = bounded_list(reader, MAX_BLOCK_COMMANDS)?;
         let size: usize = bodies.iter().chain(rows.iter().map(|(head, _)| head)).map(Vec::len).sum();
         if size > MAX_BLOCK_BYTES {
-            return Err(invalid("the block is larger than any block may be"));
+            return Err(invalid("the block exceeds the maximum block size"));
         }
         let bodies: Vec<(Digest, Arc<[u8]>)> =
             bodies.into_iter().map(|body| (Digest::of(&body), Arc::from(body))).collect();
@@ -101,9 +101,11 @@ impl BorshDeserialize for Payload {
         let mut commands = Vec::with_capacity(rows.len());
         for (head, place) in rows {
             let place = place as usize;
-            let (digest, body) = bodies.get(place).ok_or_else(|| invalid("no such body"))?;
+            let (digest, body) = bodies
+                .get(place)
+                .ok_or_else(|| invalid("a command refers to a body that is not in the block"))?;
             if place > used {
-                return Err(invalid("bodies are not in the order of first use"));
+                return Err(invalid("command bodies are not in order of first use"));
             }
             used += usize::from(place == used);
             if head.len() + body.len() > MAX_COMMAND_BYTES {
@@ -113,7 +115,7 @@ impl BorshDeserialize for Payload {
         }
         let payload = Self::new(commands);
         if used != bodies.len() || used + payload.repeats.len() != payload.commands.len() {
-            return Err(invalid("a body is repeated or not used"));
+            return Err(invalid("a command body is duplicated or unused"));
         }
         Ok(payload)
     }
@@ -127,7 +129,7 @@ pub(crate) fn bounded_list<T: BorshDeserialize, R: io::Read>(
 ) -> io::Result<Vec<T>> {
     let claimed = u32::deserialize_reader(reader)? as usize;
     if claimed > most {
-        return Err(invalid(format!("a list of {claimed} items, where {most} are allowed")));
+        return Err(invalid(format!("a list has {claimed} items, but at most {most} are allowed")));
     }
     (0..claimed).map(|_| T::deserialize_reader(reader)).collect()
 }
@@ -238,7 +240,10 @@ impl Block {
     /// not change.
     #[must_use]
     pub(crate) fn with_justify(mut self, justify: QuorumCertificate) -> Self {
-        debug_assert!(justify.same_statement(&self.justify), "another certificate");
+        debug_assert!(
+            justify.same_statement(&self.justify),
+            "the new certificate must certify the same statement"
+        );
         self.justify = justify;
         self
     }

@@ -169,8 +169,12 @@ impl BlockTree {
     /// Commits `block`, which must be a child of the tip, and makes it the new tip.
     pub(crate) fn commit(&mut self, block: Arc<Block>, certificate: QuorumCertificate) -> CommittedBlock {
         assert_eq!(block.parent(), self.committed_id, "a committed block's parent is the tip");
-        assert_eq!(block.height(), self.committed_height.next(), "heights rise by one");
-        assert_eq!(certificate.block, block.id(), "the certificate is the block's");
+        assert_eq!(
+            block.height(),
+            self.committed_height.next(),
+            "each commit must increase the height by one"
+        );
+        assert_eq!(certificate.block, block.id(), "the certificate must be for the committed block");
         self.committed_height = block.height();
         self.committed_id = block.id();
         self.committed_view = block.view();

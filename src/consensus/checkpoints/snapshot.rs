@@ -56,7 +56,8 @@ impl BorshDeserialize for SnapshotId {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
         let (root, chunks, bytes) = BorshDeserialize::deserialize_reader(reader)?;
         if chunks > MAX_SNAPSHOT_CHUNKS || bytes > MAX_SNAPSHOT_BYTES {
-            let error = format!("a snapshot of {chunks} chunks and {bytes} bytes is larger than any may be");
+            let error =
+                format!("a snapshot of {chunks} chunks and {bytes} bytes exceeds the snapshot size limit");
             return Err(io::Error::new(io::ErrorKind::InvalidData, error));
         }
         Ok(Self { root, chunks, bytes })
@@ -66,7 +67,8 @@ impl BorshDeserialize for SnapshotId {
 /// The error returned when a state exceeds the snapshot size limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "a state of {bytes} bytes in {chunks} chunks is larger than a snapshot may be: {MAX_SNAPSHOT_BYTES} bytes in {MAX_SNAPSHOT_CHUNKS} chunks"
+    "a state of {bytes} bytes in {chunks} chunks exceeds the snapshot limit of {MAX_SNAPSHOT_BYTES} \
+     bytes in {MAX_SNAPSHOT_CHUNKS} chunks"
 )]
 pub struct SnapshotTooLarge {
     chunks: usize,
@@ -163,7 +165,7 @@ impl BorshDeserialize for ProvenChunk {
         let bytes = Vec::<u8>::deserialize_reader(reader)?;
         if bytes.len() > SNAPSHOT_CHUNK_BYTES {
             let error =
-                format!("a chunk of {} bytes, where {SNAPSHOT_CHUNK_BYTES} are the most", bytes.len());
+                format!("a chunk has {} bytes, but at most {SNAPSHOT_CHUNK_BYTES} are allowed", bytes.len());
             return Err(io::Error::new(io::ErrorKind::InvalidData, error));
         }
         Ok(Self { bytes: bytes.into(), proof: InclusionProof::deserialize_reader(reader)? })
@@ -196,7 +198,7 @@ mod tests {
     fn a_chunk_is_taken_at_its_place_of_its_snapshot_only() {
         let snapshot = Snapshot::cut(&[3; 450], 100).expect("small");
         let leaves: Vec<Digest> = snapshot.chunks().iter().map(|chunk| leaf_hash(chunk)).collect();
-        let proof = InclusionProof::of(&leaves, 4).expect("inside");
+        let proof = InclusionProof::of(&leaves, 4).expect("the index is in range");
         let chunk = ProvenChunk { bytes: Arc::clone(&snapshot.chunks()[4]), proof };
         assert!(chunk.is_chunk_of(&snapshot.id(), 4));
         assert!(!chunk.is_chunk_of(&snapshot.id(), 3));

@@ -98,7 +98,7 @@ mod tests {
         attendance.expect(peer, slot(8), at(1));
         assert_eq!([4, 5].map(|second| attendance.not_voting(at(second)).len()), [0, 1]);
         attendance.voted(peer, slot(6));
-        assert_eq!(attendance.not_voting(at(5)), [peer], "an old vote is no answer");
+        assert_eq!(attendance.not_voting(at(5)), [peer], "an old vote does not clear the missed votes");
         attendance.voted(peer, slot(7));
         assert_eq!(attendance.not_voting(at(5)), []);
 

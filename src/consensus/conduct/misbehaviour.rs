@@ -137,7 +137,7 @@ pub(crate) struct Witness {
 /// Omits the stored statements, because they do not affect what a replica signs or commits.
 impl fmt::Debug for Witness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Witness").finish_non_exhaustive()
+        f.debug_struct("EquivocationDetector").finish_non_exhaustive()
     }
 }
 

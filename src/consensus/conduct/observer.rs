@@ -256,7 +256,11 @@ mod tests {
     const TIMER: Millis = Millis::new(1_000);
 
     fn observer() -> Observer {
-        Observer::new(ReplicaIndex::new(0), CommitteeSize::new(4).expect("four"), TIMER)
+        Observer::new(
+            ReplicaIndex::new(0),
+            CommitteeSize::new(4).expect("four is a valid committee size"),
+            TIMER,
+        )
     }
 
     /// Tests CONS-O2. Each step is a time, a view, and whether the vote is this replica's.
@@ -264,7 +268,7 @@ mod tests {
     fn a_vote_is_timed_against_the_own_one_for_the_same_slot() {
         type Steps = &'static [(u64, u64, bool)];
         let cases: [(&str, Steps, [u64; 4]); 8] = [
-            ("before the own one", &[(0, 1, false), (5, 1, true)], [1, 0, 0, 0]),
+            ("before the local vote", &[(0, 1, false), (5, 1, true)], [1, 0, 0, 0]),
             ("soon after, and again", &[(0, 1, true), (40, 1, false), (50, 1, false)], [1, 0, 0, 40]),
             ("out of order", &[(0, 1, true), (0, 2, true), (10, 2, false), (20, 1, false)], [2, 0, 0, 30]),
             ("just under the timer", &[(0, 1, true), (990, 1, false)], [1, 0, 1, 990]),

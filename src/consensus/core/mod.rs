@@ -213,7 +213,7 @@ impl Core {
     fn hotstuff(&self) -> &Machine<HotStuff> {
         match &self.0 {
             ByProtocol::HotStuff(machine) => machine,
-            ByProtocol::Pbft(_) => panic!("it agrees by PBFT"),
+            ByProtocol::Pbft(_) => panic!("the core runs PBFT, not HotStuff"),
         }
     }
 
@@ -221,7 +221,7 @@ impl Core {
     fn hotstuff_mut(&mut self) -> &mut Machine<HotStuff> {
         match &mut self.0 {
             ByProtocol::HotStuff(machine) => machine,
-            ByProtocol::Pbft(_) => panic!("it agrees by PBFT"),
+            ByProtocol::Pbft(_) => panic!("the core runs PBFT, not HotStuff"),
         }
     }
 }

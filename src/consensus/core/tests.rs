@@ -27,7 +27,7 @@ use quorate_types::{
 };
 
 fn key(place: u16) -> SecretKey {
-    SecretKey::from_seed(&[u8::try_from(place + 1).expect("a small committee"); 32])
+    SecretKey::from_seed(&[u8::try_from(place + 1).expect("the committee is small"); 32])
 }
 
 fn committee(replicas: u16) -> Arc<Committee> {
@@ -36,7 +36,8 @@ fn committee(replicas: u16) -> Arc<Committee> {
 
 fn committee_by(protocol: Protocol, replicas: u16) -> Arc<Committee> {
     let members = (0..replicas).map(|place| key(place).public()).collect();
-    let committee = Committee::new(Digest::of(b"test"), Epoch::new(1), members).expect("distinct keys");
+    let committee =
+        Committee::new(Digest::of(b"test"), Epoch::new(1), members).expect("the keys are distinct");
     Arc::new(committee.agreeing_by(protocol))
 }
 
@@ -61,7 +62,7 @@ fn proposal_bytes(committee: &Committee, block: &Block) -> Vec<u8> {
 }
 
 fn command(text: &str) -> Command {
-    Command::new(text.as_bytes().to_vec(), Vec::new()).expect("small")
+    Command::new(text.as_bytes().to_vec(), Vec::new()).expect("the size is within the limit")
 }
 
 /// An in-memory cluster that delivers messages instantly and in order, except to or from disconnected
@@ -132,7 +133,7 @@ impl Cluster {
                 }
                 Output::Send { to, message } => self.wires.push_back((me, to, message)),
                 Output::Broadcast(message) => {
-                    let replicas = u16::try_from(self.cores.len()).expect("a small committee");
+                    let replicas = u16::try_from(self.cores.len()).expect("the committee is small");
                     for to in (0..replicas).filter(|to| *to != from) {
                         self.wires.push_back((me, ReplicaIndex::new(to), message.clone()));
                     }
@@ -173,7 +174,8 @@ impl Cluster {
     fn settle(&mut self) {
         while let Some((from, to, message)) = self.wires.pop_front() {
             if !self.cut.contains(&from.place()) && !self.cut.contains(&to.place()) {
-                self.give(to.place(), Input::Message { from, message }).expect("honest messages are taken");
+                self.give(to.place(), Input::Message { from, message })
+                    .expect("an honest message is accepted");
             }
         }
     }
@@ -181,11 +183,14 @@ impl Cluster {
     fn run_timers(&mut self) {
         let is_cut = |place: usize| self.cut.iter().any(|cut| usize::from(*cut) == place);
         let up = self.cores.iter().enumerate().filter(|(place, _)| !is_cut(*place));
-        let due = up.filter_map(|(_, core)| core.next_timeout()).min().expect("some replica is awake");
+        let due = up
+            .filter_map(|(_, core)| core.next_timeout())
+            .min()
+            .expect("at least one replica has a timer running");
         self.now = self.now.max(due);
-        for place in 0..u16::try_from(self.cores.len()).expect("a small committee") {
+        for place in 0..u16::try_from(self.cores.len()).expect("the committee is small") {
             if !self.cut.contains(&place) {
-                self.give(place, Input::Timer).expect("a timer is not bad input");
+                self.give(place, Input::Timer).expect("a timer input never fails");
             }
         }
         self.settle();
@@ -207,18 +212,18 @@ impl Cluster {
             if due.is_none() {
                 return;
             }
-            for place in 0..u16::try_from(self.cores.len()).expect("a small committee") {
-                self.give(place, Input::Timer).expect("a timer is not bad input");
+            for place in 0..u16::try_from(self.cores.len()).expect("the committee is small") {
+                self.give(place, Input::Timer).expect("a timer input never fails");
             }
         }
     }
 
     fn restart(&mut self, place: u16) {
-        let replicas = u16::try_from(self.cores.len()).expect("a small committee");
+        let replicas = u16::try_from(self.cores.len()).expect("the committee is small");
         let mut recovery = Recovery::new(config_by(self.protocol, replicas, place));
         let mut commits = Vec::new();
         for record in self.journals[usize::from(place)].clone() {
-            let committed = recovery.record(record).expect("an own journal is consistent");
+            let committed = recovery.record(record).expect("the replica's own journal is consistent");
             commits.extend(committed.map(|committed| committed.block.id()));
         }
         self.commits[usize::from(place)] = commits;
@@ -234,7 +239,7 @@ fn chunks_of(snapshot: &Snapshot, request: ChunkRequest) -> Chunks {
     let chunks = snapshot.chunks().iter().enumerate().skip(first as usize).take(2);
     let chunks = chunks.map(|(place, bytes)| ProvenChunk {
         bytes: Arc::clone(bytes),
-        proof: InclusionProof::of(&leaves, place).expect("inside"),
+        proof: InclusionProof::of(&leaves, place).expect("the chunk index is in range"),
     });
     Chunks { height, root, first, chunks: chunks.collect() }
 }
@@ -263,11 +268,11 @@ fn a_lone_command_commits_at_every_replica_and_then_all_rest() {
         [1, 2, 3, 4, 5, 6, 7].into_iter().flat_map(|size| Protocol::ALL.map(|by| (size, by)))
     {
         let mut cluster = Cluster::by(protocol, replicas);
-        cluster.give(0, Input::Submit(command("one"))).expect("room");
+        cluster.give(0, Input::Submit(command("one"))).expect("the command queue has capacity");
         cluster.settle();
         for core in &cluster.cores {
             assert_eq!(core.committed_height().number(), 1, "n={replicas} {protocol:?}");
-            assert_eq!(core.next_timeout(), None, "an idle replica rests, n={replicas} {protocol:?}");
+            assert_eq!(core.next_timeout(), None, "an idle replica has no timer, n={replicas} {protocol:?}");
         }
         assert!(cluster.commits.windows(2).all(|pair| pair[0] == pair[1]));
     }
@@ -277,9 +282,10 @@ fn a_lone_command_commits_at_every_replica_and_then_all_rest() {
 fn commands_that_are_submitted_together_travel_together() {
     // Replica 0 does not lead view 1, so it only broadcasts the submitted commands.
     let mut core = Recovery::new(config(4, 0)).finish();
-    let large = Command::new(vec![7; MAX_GOSSIP_BYTES], Vec::new()).expect("below the limit");
+    let large =
+        Command::new(vec![7; MAX_GOSSIP_BYTES], Vec::new()).expect("the command is within the size limit");
     for command in [command("one"), command("two"), large, command("three")] {
-        core.handle(Millis::ZERO, Input::Submit(command)).expect("room");
+        core.handle(Millis::ZERO, Input::Submit(command)).expect("the command queue has capacity");
     }
     let together = std::iter::from_fn(|| core.poll_output()).map(|output| {
         let Output::Broadcast(Message::Commands(commands)) = output else { panic!("{output:?}") };
@@ -292,7 +298,9 @@ fn commands_that_are_submitted_together_travel_together() {
 fn commands_commit_one_after_the_other_in_the_same_order_everywhere() {
     let mut cluster = Cluster::new(4);
     for number in 0..20u16 {
-        cluster.give(number % 4, Input::Submit(command(&number.to_string()))).expect("room");
+        cluster
+            .give(number % 4, Input::Submit(command(&number.to_string())))
+            .expect("the command queue has capacity");
         cluster.settle();
     }
     assert!(cluster.commits.iter().all(|commits| *commits == cluster.commits[0] && commits.len() >= 20));
@@ -305,7 +313,9 @@ fn a_dead_leader_is_passed_by_a_timeout_certificate() {
         cluster.cut = vec![dead];
         let submitter = (dead + 1) % 4;
         for number in 0..4 {
-            cluster.give(submitter, Input::Submit(command(&number.to_string()))).expect("room");
+            cluster
+                .give(submitter, Input::Submit(command(&number.to_string())))
+                .expect("the command queue has capacity");
             cluster.settle();
             let mut rounds = 0;
             while cluster.cores[usize::from(submitter)].is_awake() {
@@ -335,11 +345,13 @@ fn a_proposal_of_a_view_that_is_over_still_teaches_its_certificate() {
     let tc = TimeoutCertificate { view: View::new(2), timeouts: timeouts.to_vec(), high_qc: genesis.clone() };
     let from = ReplicaIndex::new(2);
     let over = Certificates { high_qc: genesis, high_tc: Some(tc) };
-    cluster.give(3, Input::Message { from, message: Message::Certificates(over) }).expect("valid");
+    cluster
+        .give(3, Input::Message { from, message: Message::Certificates(over) })
+        .expect("the message is valid");
     assert_eq!((cluster.cores[3].view(), cluster.cores[3].high_qc().get().view), (View::new(3), View::ZERO));
     let signature = key(2).sign(&proposal_bytes(&committee, &second));
     let late = Message::Proposal(Proposal { block: second, entry: None, signature });
-    cluster.give(3, Input::Message { from, message: late }).expect("it comes late, and is right");
+    cluster.give(3, Input::Message { from, message: late }).expect("a late but valid proposal is accepted");
     assert_eq!(cluster.cores[3].high_qc().get().view, View::new(1));
 }
 
@@ -359,17 +371,19 @@ fn blocks_shrink_once_the_longest_views_fail_and_grow_with_commits() {
         let high_tc =
             Some(TimeoutCertificate { view, timeouts: timeouts.to_vec(), high_qc: high_qc.clone() });
         let message = Message::Certificates(Certificates { high_qc: high_qc.clone(), high_tc });
-        cluster.give(0, Input::Message { from: ReplicaIndex::new(1), message }).expect("valid");
+        cluster
+            .give(0, Input::Message { from: ReplicaIndex::new(1), message })
+            .expect("the message is valid");
         rooms.push(cluster.cores[0].hotstuff().room.bytes());
     }
-    assert_eq!(rooms[..9], [MAX_BLOCK_BYTES; 9], "longer views may be all that it takes");
+    assert_eq!(rooms[..9], [MAX_BLOCK_BYTES; 9], "blocks keep their size while the timeout can still grow");
     assert_eq!(rooms[9..12], [MAX_BLOCK_BYTES / 2, MAX_BLOCK_BYTES / 4, MAX_BLOCK_BYTES / 8]);
     assert_eq!(rooms[17], LEAST_BLOCK_ROOM);
 
     let mut cluster = Cluster::new(4);
     cluster.cores[0].hotstuff_mut().room.view_failed();
     for number in 0..MAX_BLOCK_BYTES / LEAST_BLOCK_ROOM {
-        cluster.give(0, Input::Submit(command(&number.to_string()))).expect("room");
+        cluster.give(0, Input::Submit(command(&number.to_string()))).expect("the command queue has capacity");
         cluster.settle();
     }
     assert_eq!(cluster.cores[0].hotstuff().room.bytes(), MAX_BLOCK_BYTES);
@@ -388,7 +402,7 @@ fn a_second_proposal_for_one_view_gets_no_vote() {
         Message::Proposal(Proposal { block, entry: None, signature })
     };
     let from = ReplicaIndex::new(1);
-    cluster.give(0, Input::Message { from, message: proposal("a") }).expect("the first is valid");
+    cluster.give(0, Input::Message { from, message: proposal("a") }).expect("the first proposal is valid");
     let second = cluster.give(0, Input::Message { from, message: proposal("b") });
     assert_eq!(second, Err(Rejected::SecondProposal));
     let votes = cluster.journals[0].iter().filter(|record| matches!(record, Record::Vote { .. }));
@@ -427,15 +441,17 @@ fn a_vote_that_names_another_height_for_the_block_spoils_no_certificate() {
     // The bad vote comes from the voter with the lowest index, so it would be first in the certificate.
     cluster
         .give(3, Input::Message { from: ReplicaIndex::new(0), message: vote(0, Height::new(9)) })
-        .expect("it is signed by a member");
-    cluster.give(3, Input::Message { from: leader, message: proposal }).expect("valid");
+        .expect("the vote is signed by a committee member");
+    cluster.give(3, Input::Message { from: leader, message: proposal }).expect("the message is valid");
     for voter in [1, 2] {
         let message = vote(voter, block.height());
-        cluster.give(3, Input::Message { from: ReplicaIndex::new(voter), message }).expect("valid");
+        cluster
+            .give(3, Input::Message { from: ReplicaIndex::new(voter), message })
+            .expect("the message is valid");
     }
     let high_qc = cluster.cores[3].high_qc().get().clone();
     assert_eq!(high_qc.block, block.id());
-    assert!(high_qc.verify(&committee).is_ok(), "every other replica takes the certificate");
+    assert!(high_qc.verify(&committee).is_ok(), "the certificate verifies at other replicas");
 }
 
 /// Returns a certificate for `block`, signed by the quorum of replicas with the lowest indexes.
@@ -474,8 +490,11 @@ fn replicas_at_rest_help_one_that_is_awake_to_a_commit_and_rest_again() {
     }
     cluster.settle();
     for core in &cluster.cores {
-        assert!(core.committed_height() > Height::ZERO, "no command, but a timeout certificate");
-        assert_eq!(core.next_timeout(), None, "they rest again");
+        assert!(
+            core.committed_height() > Height::ZERO,
+            "a timeout certificate leads to a commit even without commands"
+        );
+        assert_eq!(core.next_timeout(), None, "the replicas are idle again");
     }
 }
 
@@ -496,9 +515,15 @@ fn a_timeout_of_the_current_view_counts_whatever_old_certificate_comes_with_it()
             signature: key(sender).sign(&timeout_statement(&committee, view, View::ZERO)),
         };
         let from = ReplicaIndex::new(sender);
-        cluster.give(2, Input::Message { from, message: Message::Timeout(timeout) }).expect("valid");
+        cluster
+            .give(2, Input::Message { from, message: Message::Timeout(timeout) })
+            .expect("the message is valid");
         let own = cluster.journals[2].iter().filter(|record| matches!(record, Record::Timeout(_))).count();
-        assert_eq!(own, usize::from(sender > 0), "HS-P4: one peer alone makes nobody give up");
+        assert_eq!(
+            own,
+            usize::from(sender > 0),
+            "HS-P4: a single peer's timeout does not make the replica time out"
+        );
     }
     assert!(cluster.cores[2].view() > view, "three timeouts end the view");
 }
@@ -533,7 +558,7 @@ fn commands_of_a_proposal_that_got_no_vote_are_known_to_all_in_the_end() {
     let mut cluster = Cluster::new(4);
     let block_in = |view: u64, justify: QuorumCertificate| {
         let payload = crate::Payload::new(vec![command(&view.to_string())]);
-        let leader = ReplicaIndex::new(u16::try_from(view % 4).expect("below four"));
+        let leader = ReplicaIndex::new(u16::try_from(view % 4).expect("the remainder is below 4"));
         Arc::new(Block::new(View::new(view), leader, justify, payload))
     };
     // Only replica 3 receives the second block, and it never receives the parent.
@@ -541,11 +566,11 @@ fn commands_of_a_proposal_that_got_no_vote_are_known_to_all_in_the_end() {
     let block = block_in(2, certificate(4, &parent));
     let signature = key(2).sign(&proposal_bytes(&committee(4), &block));
     let message = Message::Proposal(Proposal { block: Arc::clone(&block), entry: None, signature });
-    cluster.give(3, Input::Message { from: ReplicaIndex::new(2), message }).expect("valid");
+    cluster.give(3, Input::Message { from: ReplicaIndex::new(2), message }).expect("the message is valid");
     assert!(!cluster.journals[3].iter().any(|record| matches!(record, Record::Vote { .. })), "HS-V1");
     cluster.wires.clear();
     cluster.now = Millis::from_secs(20);
-    cluster.give(3, Input::Timer).expect("a timer is not bad input");
+    cluster.give(3, Input::Timer).expect("a timer input never fails");
     let told = cluster.wires.iter().any(|(_, _, message)| match message {
         Message::Commands(commands) => *commands == block.payload().commands(),
         Message::Proposal(_)
@@ -562,7 +587,7 @@ fn commands_of_a_proposal_that_got_no_vote_are_known_to_all_in_the_end() {
         | Message::Committed(_)
         | Message::Pbft(_) => false,
     });
-    assert!(told, "otherwise this replica stays awake alone");
+    assert!(told, "the commands must be broadcast, or only this replica stays active");
 }
 
 #[test]
@@ -596,12 +621,12 @@ fn a_replica_with_both_certificates_of_a_view_rests_without_waiting_for_anybody(
             [Message::Proposal(proposal)].into_iter().chain(order.map(|which| both[which].clone()));
         for message in messages {
             let from = ReplicaIndex::new(1);
-            core.handle(Millis::ZERO, Input::Message { from, message }).expect("valid");
+            core.handle(Millis::ZERO, Input::Message { from, message }).expect("the message is valid");
         }
         assert_eq!(core.view(), view.next());
         assert!(
             !core.is_awake(),
-            "its peers have the certificate of the view before as well, and rest: {order:?}"
+            "the replica must be idle, like its peers that have the previous view's QC: {order:?}"
         );
         assert_eq!(core.next_timeout(), None, "{order:?}");
     }
@@ -618,7 +643,9 @@ fn a_replica_that_came_into_the_view_without_the_newest_certificate_gets_it() {
     let block = Arc::new(Block::new(View::new(1), ReplicaIndex::new(1), genesis.clone(), payload));
     let high_qc = certificate(4, &block);
     let certificates = Message::Certificates(Certificates { high_qc: high_qc.clone(), high_tc: None });
-    cluster.give(3, Input::Message { from: ReplicaIndex::new(1), message: certificates }).expect("valid");
+    cluster
+        .give(3, Input::Message { from: ReplicaIndex::new(1), message: certificates })
+        .expect("the message is valid");
     let signed = |sender: u16, view: View, high_qc: &QuorumCertificate| Timeout {
         view,
         high_qc: high_qc.clone(),
@@ -635,7 +662,9 @@ fn a_replica_that_came_into_the_view_without_the_newest_certificate_gets_it() {
     let behind = Timeout { entry: Some(entry), ..signed(0, View::new(2), &genesis) };
     cluster.wires.clear();
     let from = ReplicaIndex::new(0);
-    cluster.give(3, Input::Message { from, message: Message::Timeout(behind) }).expect("valid");
+    cluster
+        .give(3, Input::Message { from, message: Message::Timeout(behind) })
+        .expect("the message is valid");
     let answer = Message::Certificates(Certificates { high_qc, high_tc: None });
     assert!(cluster.wires.contains(&(ReplicaIndex::new(3), from, answer)), "{:?}", cluster.wires);
 }
@@ -645,12 +674,20 @@ fn a_replica_that_came_into_the_view_without_the_newest_certificate_gets_it() {
 fn blocks_that_pile_up_without_a_commit_become_empty() {
     let mut cluster = Cluster::by(Protocol::ChainedHotStuff, 4);
     let is_lost = |_, _, message: &Message| matches!(message, Message::Proposal(proposal) if proposal.block.view().number().is_multiple_of(3));
-    let large = |number: u8| Command::new([number], vec![number; 2 << 20]).expect("below the limit");
-    (0..24)
-        .for_each(|number| cluster.give(u16::from(number % 4), Input::Submit(large(number))).expect("room"));
+    let large = |number: u8| {
+        Command::new([number], vec![number; 2 << 20]).expect("the command is within the size limit")
+    };
+    (0..24).for_each(|number| {
+        cluster
+            .give(u16::from(number % 4), Input::Submit(large(number)))
+            .expect("the command queue has capacity")
+    });
     cluster.run_losing(120_000, is_lost);
     let machine = cluster.cores[0].hotstuff();
-    let path = machine.tree.path(cluster.cores[0].high_qc().get().block).expect("it has voted for all");
+    let path = machine
+        .tree
+        .path(cluster.cores[0].high_qc().get().block)
+        .expect("the replica has voted for every block on the path");
     let bytes: usize = path.iter().map(|block| block.size_bytes()).sum();
     let most = crate::limits::MAX_UNCOMMITTED_BYTES;
     assert!((most..most + MAX_BLOCK_BYTES).contains(&bytes), "{bytes} bytes in {} blocks", path.len());

@@ -327,7 +327,7 @@ mod tests {
     use quorate_types::{CommitteeSize, Millis, View};
 
     fn pacemaker() -> Pacemaker {
-        Pacemaker::new(CommitteeSize::new(4).expect("four"), ViewTimes::default(), 2)
+        Pacemaker::new(CommitteeSize::new(4).expect("4 is a valid committee size"), ViewTimes::default(), 2)
     }
 
     /// Tests the timeout backoff (rule HS-P5).
@@ -369,7 +369,11 @@ mod tests {
         let growing = [1000, 1000, 1000, 1000, 1500, 2250, 3375, 5062, 7593, 8000, 8000, 8000, 8000];
         assert_eq!(durations, [&growing[..], &[1000, 1000]].concat());
         pacemaker.enter(View::new(super::HOPELESS_VIEWS));
-        assert_eq!(pacemaker.duration().as_millis(), 8000, "and when short turns lead to no commit");
+        assert_eq!(
+            pacemaker.duration().as_millis(),
+            8000,
+            "turns are no longer shortened after many views without a commit"
+        );
     }
 
     /// Tests rule HS-P5. Two round trips of a high-latency leader take more than an eighth of the timeout, so
@@ -377,7 +381,7 @@ mod tests {
     #[test]
     fn a_silent_leader_has_the_whole_timer_soon_and_then_ever_more_seldom() {
         for replicas in [4, 7, 10] {
-            let size = CommitteeSize::new(replicas).expect("a possible size");
+            let size = CommitteeSize::new(replicas).expect("the committee size is valid");
             let mut pacemaker = Pacemaker::new(size, ViewTimes::default(), 2);
             let mut whole = vec![Vec::new(); replicas];
             for view in 1..=2_000 * replicas as u64 {
@@ -412,9 +416,9 @@ mod tests {
             pacemaker.duration().as_millis()
         };
         assert_eq!(after(4, 30), 480);
-        assert_eq!(after(1, 500), 1_000, "never longer than at first");
-        assert_eq!(after(2, 1), 1_000, "its leader may need that again in the next round");
-        assert_eq!(after(8, 1), 200, "never shorter than a fifth");
+        assert_eq!(after(1, 500), 1_000, "the timeout never exceeds the initial one");
+        assert_eq!(after(2, 1), 1_000, "the slow leader may need that long again in the next rotation");
+        assert_eq!(after(8, 1), 200, "the timeout is at least a fifth of the initial one");
     }
 
     /// Tests the shorter timeouts that the application can request (rule CONS-O4).
@@ -459,6 +463,6 @@ mod tests {
         pacemaker.enter(View::new(1));
         pacemaker.start_timer(Millis::new(1_600));
         assert_eq!(pacemaker.deadline(), Some(Millis::new(2_600)));
-        assert!(!pacemaker.timer_ended(Millis::new(1_700)), "the view before had that one");
+        assert!(!pacemaker.timer_ended(Millis::new(1_700)), "the previous view's deadline no longer applies");
     }
 }

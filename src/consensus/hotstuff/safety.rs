@@ -88,7 +88,10 @@ impl SafetyRecord {
         entry: Option<TimeoutCertificate>,
         payload: Payload,
     ) -> Proposal {
-        assert!(self.may_propose(signer, view), "one proposal a view, and none in a view that timed out");
+        assert!(
+            self.may_propose(signer, view),
+            "a leader must not propose twice in a view, or after timing out in it"
+        );
         let justify = self.high_qc.get().clone();
         let block = Arc::new(Block::new(view, signer.me(), justify, payload));
         let certificates = Digest::of(&certificates_bytes(block.justify(), entry.as_ref()));
@@ -177,7 +180,7 @@ pub(super) fn check_proposal(
     if justify.get().view >= block.view() {
         return Err(InvalidProposal::FutureJustification);
     }
-    debug_assert_eq!(justify.get().block, block.parent(), "a block's parent is what it justifies");
+    debug_assert_eq!(justify.get().block, block.parent(), "a block's justification must certify its parent");
     if justify.get().view.next() == block.view() {
         return Ok(());
     }
@@ -237,7 +240,7 @@ mod tests {
                 let justified = Verified::vouch(qc(justify));
                 check_proposal(protocol, &block(view, justify), LEADER, &justified, entry.as_ref())
             };
-            let what = format!("view {view}, justified by {justify}, entered by {entry:?}");
+            let what = format!("view {view}, justification from view {justify}, entry certificate {entry:?}");
             assert_eq!(check(Protocol::HotStuff2), expected, "{what}");
             // In chained HotStuff, the voters' locks reject stale justifications instead.
             let is_stale = expected == Err(InvalidProposal::StaleJustification);
@@ -259,7 +262,7 @@ mod tests {
         fn agreeing_by(protocol: Protocol) -> Self {
             let key = SecretKey::from_seed(&[1; 32]);
             let committee = Committee::new(Digest::of(b"safety"), Epoch::new(1), vec![key.public()]);
-            let committee = Arc::new(committee.expect("one key").agreeing_by(protocol));
+            let committee = Arc::new(committee.expect("one key is a valid committee").agreeing_by(protocol));
             let safety = SafetyRecord::new(&committee);
             Self { safety, signer: Signer::new(committee, ReplicaIndex::new(0), key) }
         }
@@ -290,20 +293,25 @@ mod tests {
         assert_eq!(
             vote(&mut replica, 8, 5, 4),
             Ok(View::new(8)),
-            "as high as the lock, below the highest QC"
+            "a justification at the lock is accepted, even below the highest QC"
         );
-        assert_eq!(vote(&mut replica, 9, 4, 3), Err(VoteRefusal::Locked), "the lock never falls");
+        assert_eq!(vote(&mut replica, 9, 4, 3), Err(VoteRefusal::Locked), "the lock never decreases");
         replica.safety.lock(Protocol::ChainedHotStuff, View::new(7));
         assert_eq!(vote(&mut replica, 9, 6, 5), Err(VoteRefusal::Locked));
         let mut replica = Replica::agreeing_by(Protocol::HotStuff2);
         assert_eq!(vote(&mut replica, 7, 6, 5), Ok(View::new(7)));
-        assert_eq!(vote(&mut replica, 8, 4, 3), Ok(View::new(8)), "a timeout certificate has proven it");
+        assert_eq!(
+            vote(&mut replica, 8, 4, 3),
+            Ok(View::new(8)),
+            "HotStuff-2 relies on the timeout certificate instead of a lock"
+        );
     }
 
     #[test]
     fn what_was_signed_before_a_restart_is_taken_back_in_any_order() {
-        let vote =
-            |view| Replica::agreeing_by(Protocol::HotStuff2).vote(view, view - 1, 0).expect("its first");
+        let vote = |view| {
+            Replica::agreeing_by(Protocol::HotStuff2).vote(view, view - 1, 0).expect("a new replica can vote")
+        };
         let mut replica = Replica::agreeing_by(Protocol::HotStuff2);
         replica.safety.recover_vote(vote(5));
         replica.safety.recover_vote(vote(4));
@@ -325,12 +333,16 @@ mod tests {
         assert_eq!(replica.signer.signed_slot().view, View::new(5));
         assert!(replica.times_out(7));
         assert_eq!(replica.signer.signed_slot().view, View::new(7));
-        assert!(!replica.times_out(7), "one timeout a view");
+        assert!(!replica.times_out(7), "only one timeout is signed per view");
         assert!(!replica.may_propose(7) && replica.may_propose(8));
         assert_eq!(vote(&mut replica, 6, 5), Err(VoteRefusal::TimedOut));
         assert_eq!(vote(&mut replica, 7, 5), Err(VoteRefusal::TimedOut));
         assert_eq!(vote(&mut replica, 8, 4), Ok(View::new(8)));
-        assert_eq!(replica.safety.high_qc().get().view, View::new(4), "it follows the votes and never falls");
+        assert_eq!(
+            replica.safety.high_qc().get().view,
+            View::new(4),
+            "the highest QC rises with votes and never decreases"
+        );
         replica.safety.propose(&mut replica.signer, View::new(9), None, Payload::default());
         assert_eq!(replica.signer.signed_slot().view, View::new(9));
     }

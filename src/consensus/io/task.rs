@@ -235,11 +235,15 @@ impl<D: Disk> Task<D> {
             Ok(Frame::Endorsement(endorsement)) => {
                 if endorsement.subject.of.len() > MAX_SUBJECT_NAME_BYTES {
                     self.blame(from, ConductCounter::RefusedMalformed);
-                    return self.refuse(from, "long_name", "an endorsement with too long a name");
+                    return self.refuse(from, "long_name", "the subject name of an endorsement is too long");
                 }
                 if !self.backlog.endorse(from, endorsement) {
                     self.refused.add(from, ConductCounter::RefusedUntimely, 1);
-                    self.refuse(from, "endorsements", "more endorsements than the application takes");
+                    self.refuse(
+                        from,
+                        "endorsements",
+                        "too many endorsements from this peer are queued for the application",
+                    );
                 }
             }
             Err(error) => {
@@ -299,7 +303,8 @@ impl<D: Disk> Task<D> {
         if *count == 1 {
             tracing::warn!(
                 target: LOG_TARGET,
-                peer = %from, kind, why, "refused a peer's message; further ones of the kind are only counted"
+                peer = %from, kind, why, "rejected a message from a peer; further rejections of this kind are counted but not \
+                     logged"
             );
         }
     }
@@ -412,7 +417,7 @@ impl<D: Disk> Task<D> {
         }
         for command in commands {
             if let Err(error) = self.submit(Share::Own, command.clone()) {
-                tracing::warn!(target: LOG_TARGET, %error, "an own command waits outside");
+                tracing::warn!(target: LOG_TARGET, %error, "the mempool rejected one of this replica's own commands; it will be retried");
                 self.overflow.keep(command);
             }
         }
@@ -470,7 +475,7 @@ impl<D: Disk> Task<D> {
                 }
             }
             Err(error) => tracing::error!(
-                target: LOG_TARGET, %error, "a peer cannot be answered from the journal"
+                target: LOG_TARGET, %error, "cannot read the journal to answer a peer's request"
             ),
         }
     }
@@ -485,7 +490,8 @@ impl<D: Disk> Task<D> {
         if !self.history.stable(checkpoint.clone(), restated)? {
             tracing::warn!(
                 target: LOG_TARGET,
-                %height, "the journal has no base at this checkpoint; the next one may have"
+                %height, "no checkpoint record was written to the journal at this height; the next checkpoint \
+                     may write one"
             );
         }
         self.leaving.push(Leaving::Event(Event::Stable(checkpoint.clone())));
@@ -498,7 +504,8 @@ impl<D: Disk> Task<D> {
                 self.input(None, Input::Reloaded(height));
             }
             Ok(None) => tracing::warn!(
-                target: LOG_TARGET, %height, "the certified state is not here; the next one may be"
+                target: LOG_TARGET, %height, "the journal has no snapshot of the certified state at this height; the next \
+                     checkpoint may provide one"
             ),
             Err(error) => tracing::error!(
                 target: LOG_TARGET, %error, "the certified state cannot be read from the journal"
@@ -517,7 +524,7 @@ impl<D: Disk> Task<D> {
         if !self.history.install(checkpoint.clone(), &snapshot, restated)? {
             let height = checkpoint.height().number();
             tracing::error!(
-                target: LOG_TARGET, height, "the journal has no base at the installed checkpoint"
+                target: LOG_TARGET, height, "no checkpoint record was written to the journal for the installed checkpoint"
             );
         }
         self.begin_at(checkpoint, snapshot);
@@ -646,7 +653,7 @@ impl<D: Disk> Task<D> {
             }
         };
         if let Err(error) = sent {
-            tracing::error!(target: LOG_TARGET, %error, "a frame was not sent");
+            tracing::error!(target: LOG_TARGET, %error, "cannot send a frame to a peer");
         }
     }
 
@@ -666,7 +673,7 @@ impl<D: Disk> Task<D> {
             && *times > self.status.failed_removals
         {
             tracing::warn!(
-                target: LOG_TARGET, times, %error, "the next checkpoint tries again to remove what is old"
+                target: LOG_TARGET, times, %error, "cannot remove old journal segments; retrying at the next checkpoint"
             );
             self.status.failed_removals = *times;
         }
@@ -681,7 +688,7 @@ impl<D: Disk> Task<D> {
         if self.status.key_in_use.is_empty() {
             tracing::error!(
                 target: LOG_TARGET,
-                ?tellers, "another process has this replica's key: nothing is signed any more"
+                ?tellers, "another process has this replica's key; this replica has stopped signing"
             );
             self.input(None, Input::KeyInUse);
         }

@@ -147,7 +147,7 @@ impl RecordHead {
     /// Writes the header into the space reserved before the payload, and returns the checksum to append.
     pub(super) fn encode_before(&self, bytes: &mut [u8], salt: &Salt) -> Seal {
         let (covered, check) = bytes[..RECORD_HEAD_BYTES].split_at_mut(RECORD_HEAD_BYTES - 8);
-        borsh::to_writer(&mut *covered, &(RECORD_MAGIC, self)).expect("a head has a fixed size");
+        borsh::to_writer(&mut *covered, &(RECORD_MAGIC, self)).expect("a record header has a fixed size");
         check.copy_from_slice(&head_check(salt, covered));
         seal(salt, self.sealing, bytes)
     }

@@ -43,11 +43,11 @@ pub enum JournalError {
         bytes: usize,
     },
     /// This or an earlier write or sync failed. The process must restart and reopen the journal.
-    #[error("the journal failed and accepts nothing more: {0}")]
+    #[error("the journal failed and accepts no further writes: {0}")]
     Failed(DiskError),
     /// An old segment could not be removed. The journal remains usable, and the next call retries the
     /// removal.
-    #[error("an old segment cannot be removed from the journal, which keeps its room on the disk: {0}")]
+    #[error("cannot remove an old journal segment, so its disk space is not freed: {0}")]
     NotRemoved(DiskError),
     /// An old entry could not be read. The journal remains usable.
     #[error("an entry cannot be read from the journal: {0}")]

@@ -27,7 +27,7 @@ pub struct Recovery {
 
 /// The remains of a write that was never reported as durable, and that recovery has truncated.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{bytes} bytes of an unfinished write were cut off at byte {offset} of {file}")]
+#[error("truncated {bytes} bytes of an incomplete write at byte {offset} of {file}")]
 pub struct TornTail {
     /// The name of the segment file.
     pub file: String,
@@ -45,8 +45,8 @@ pub enum OpenError {
     Disk(#[from] DiskError),
     /// The journal belongs to another replica or cluster. Configure the correct directory or key.
     #[error(
-        "{file} belongs to the replica with key {} of cluster {}, not to key {} of cluster {}: \
-         give each replica its own data folder",
+        "{file} belongs to the replica with key {} of cluster {}, not to key {} of cluster {}: give \
+         each replica its own data directory",
         found.key, found.cluster, expected.key, expected.cluster
     )]
     Foreign {
@@ -58,7 +58,7 @@ pub enum OpenError {
         expected: Box<Identity>,
     },
     /// The journal was written by a newer release, which must be used to open it.
-    #[error("{file} has format version {version}, which this program does not know: use a newer one")]
+    #[error("{file} has format version {version}, which this release does not support: use a newer release")]
     Version {
         /// The name of the segment file.
         file: String,
@@ -98,16 +98,16 @@ pub enum Damage {
         segment: u64,
     },
     /// The segment header's checksum does not match.
-    #[error("the segment's header is not readable")]
+    #[error("the segment header is corrupt")]
     Header,
     /// The header is intact, but does not follow on from the previous segment.
-    #[error("the segment does not continue the one before it")]
+    #[error("the segment's header does not match the end of the previous segment")]
     Discontinuous,
     /// The file exceeds the maximum segment size.
-    #[error("the file is longer than any segment")]
+    #[error("the file exceeds the maximum segment size")]
     TooLong,
     /// An expected record is missing or corrupt, and a later record or segment proves that it was durable.
-    #[error("record {sequence} is not there, and what follows proves that it had been made durable")]
+    #[error("record {sequence} is missing or corrupt, although later data shows that it was durably written")]
     Record {
         /// The sequence number of the missing record.
         sequence: u64,

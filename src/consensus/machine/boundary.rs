@@ -259,19 +259,19 @@ impl Rejected {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidProposal {
     /// The proposal's signer is not the leader of its view.
-    #[error("{0} does not lead this view")]
+    #[error("{0} is not the leader of this view")]
     NotTheLeader(ReplicaIndex),
     /// The proposal's justification is not from an earlier view.
-    #[error("the justification is of its own or a later view")]
+    #[error("the block's justifying certificate must be from an earlier view")]
     FutureJustification,
     /// The proposal has neither a QC nor a TC from the previous view.
-    #[error("it does not enter its view by a certificate of the view before")]
+    #[error("no quorum or timeout certificate from the previous view is included")]
     NoEntry,
     /// The proposal's TC contains a QC that is higher than the proposal's justification.
-    #[error("its justification is below the highest that its timeout certificate proves")]
+    #[error("the block's justifying certificate is older than the highest one in its timeout certificate")]
     StaleJustification,
     /// The PBFT new-view message requires a different block at this height.
-    #[error("the new view names another block for this height")]
+    #[error("the new-view message requires a different block at this height")]
     NotSelected,
 }
 
@@ -284,41 +284,44 @@ pub enum Rejected {
     #[error(transparent)]
     Certificate(#[from] CertificateError),
     /// A proposal is invalid (rule HS-B2).
-    #[error("proposal: {0}")]
+    #[error("invalid proposal: {0}")]
     Proposal(#[from] InvalidProposal),
     /// A leader signed two proposals for one view.
-    #[error("a second proposal for one view")]
+    #[error("the leader signed two different proposals for the same view")]
     SecondProposal,
     /// A voter signed votes for two blocks in one view.
-    #[error("a second vote in one view")]
+    #[error("a replica signed two different votes in the same view")]
     SecondVote,
     /// A replica signed two checkpoints for one height.
-    #[error("a second checkpoint for one height")]
+    #[error("a replica signed two different checkpoints for the same height")]
     SecondCheckpoint,
     /// A message is for a later view, and lacks the certificates that would advance the replica to it.
-    #[error("a message of a later view without a certificate that enters it")]
+    #[error("the message is for a later view but has no certificate that leads to that view")]
     ViewAhead,
     /// A response does not match an outstanding request.
-    #[error("an answer that was not asked for")]
+    #[error("the response does not match an outstanding request")]
     Unsolicited,
     /// A snapshot chunk does not match the certified snapshot at its index.
-    #[error("a chunk is not the certified one")]
+    #[error("a snapshot chunk does not match the certified snapshot")]
     FalseChunk,
     /// A fetch response is not a certified chain that extends a known block.
-    #[error("the answer is not a certified chain from a block that is here")]
+    #[error("the response is not a certified chain that extends a known block")]
     BrokenChain,
     /// A message belongs to a protocol that this committee does not use (rule CONS-D4).
-    #[error("a message of another protocol")]
+    #[error("the message belongs to a consensus protocol that this committee does not use")]
     OtherProtocol,
     /// A batch is too large, or a proposal's batch references do not form a valid block (rules BATCH-1,
     /// BATCH-3).
-    #[error("a batch, or a proposal that names batches, is out of bounds")]
+    #[error("a command batch, or a proposal's reference to batches, is out of bounds")]
     BatchOutOfBounds,
     /// A batch that a proposal refers to did not arrive in time (rule BATCH-4). Its submitter or a link may
     /// be at fault.
-    #[error("a proposal names a batch that did not arrive, so its leader was asked for all commands")]
+    #[error(
+        "a proposal refers to a command batch that did not arrive, so the full block was requested from \
+         the leader"
+    )]
     BatchMissing,
     /// The submitter has too many pending commands.
-    #[error("too many commands wait to be ordered; try again later")]
+    #[error("too many commands are waiting to be ordered; try again later")]
     PendingFull,
 }

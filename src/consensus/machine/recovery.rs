@@ -20,16 +20,16 @@ use quorate_types::ReplicaIndex;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecoveryError {
     /// A record refers to a block that no earlier record contains.
-    #[error("the journal names block {0} but does not hold it")]
+    #[error("the journal refers to block {0} but does not contain it")]
     MissingBlock(BlockId),
     /// A committed block does not extend the previous committed block.
-    #[error("the journal commits block {0}, which does not follow the newest committed one")]
+    #[error("the journal commits block {0}, which does not extend the previous committed block")]
     OutOfOrder(BlockId),
     /// A record is signed by a different replica.
-    #[error("the journal holds a statement of {0}, not of this replica")]
+    #[error("the journal contains a message signed by {0}, not by this replica")]
     AnotherReplica(ReplicaIndex),
     /// A record belongs to a protocol that this epoch does not use.
-    #[error("the journal holds a statement of another protocol than this epoch's")]
+    #[error("the journal contains a record of a consensus protocol that this epoch does not use")]
     AnotherProtocol,
 }
 

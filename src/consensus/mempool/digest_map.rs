@@ -71,7 +71,9 @@ impl<V> DigestMap<V> {
         let entry =
             places.entry(key.hash(&digest), |place| *at(place) == digest, |place| key.hash(at(place)));
         if let Entry::Vacant(vacant) = entry {
-            vacant.insert(u32::try_from(entries.len()).expect("every table has a bound far below"));
+            vacant.insert(
+                u32::try_from(entries.len()).expect("every table's size limit is far below u32::MAX"),
+            );
             entries.push((digest, value));
         }
     }

@@ -430,7 +430,7 @@ mod tests {
     const ME: ReplicaIndex = ReplicaIndex::new(0);
 
     fn command(name: &str, bytes: usize) -> Command {
-        Command::new(name.as_bytes().to_vec(), vec![0; bytes]).expect("it is not too large")
+        Command::new(name.as_bytes().to_vec(), vec![0; bytes]).expect("the command is within the size limit")
     }
 
     /// Submits commands of one class until its quota is full, and returns how many were accepted.
@@ -517,14 +517,14 @@ mod tests {
             let [large, others @ ..] = by_submitter(payload.commands());
             assert!(large >= 1, "block {block}");
             if block == 0 {
-                assert_eq!(others, [200; 3], "all that the others have, beside one of the large ones");
+                assert_eq!(others, [200; 3], "the first block has all small commands and one large command");
             }
             earlier.push(payload);
         }
         assert_eq!(
             earlier.iter().flat_map(Payload::commands).count(),
             600 + 7,
-            "two of the large ones a block once the others have none"
+            "each block has two large commands once the small ones are drained"
         );
     }
 
@@ -569,7 +569,7 @@ mod tests {
         let block = |places: &[usize]| Payload::new(places.iter().map(|place| all[*place].clone()).collect());
         let (first, second) = (block(&[2, 3, 1, 6, 7, 7]), block(&[11, 5]));
         pending.insert_block(ME, &first);
-        assert_eq!(pending.len(), 12, "they wait already");
+        assert_eq!(pending.len(), 12, "the commands are already pending");
         assert_eq!(pending.next_payload(&[&second, &first], MAX_BLOCK_BYTES), block(&[0, 4, 8, 9, 10]));
         pending.commit_block(&first);
         pending.insert_block(ME, &first);

@@ -124,8 +124,14 @@ mod tests {
             room.committed();
         }
         assert!(tried.len() < 20, "{tried:?}");
-        let last =
-            tried.windows(2).next_back().expect("more than one").iter().rev().copied().reduce(|a, b| a - b);
+        let last = tried
+            .windows(2)
+            .next_back()
+            .expect("the size was tried more than once")
+            .iter()
+            .rev()
+            .copied()
+            .reduce(|a, b| a - b);
         assert!(last >= Some(LONGEST_HOLD), "{tried:?}");
     }
 

@@ -129,7 +129,7 @@ mod tests {
     const SHARE: u64 = 20_000;
 
     fn submit(pending: &mut Pending, submitter: ReplicaIndex, numbers: std::ops::Range<u8>) -> Vec<Command> {
-        let command = |number| Command::new([number], vec![0; 9_999]).expect("small");
+        let command = |number| Command::new([number], vec![0; 9_999]).expect("the size is within the limit");
         let commands: Vec<_> = numbers.map(command).collect();
         pending.insert_batch(submitter, commands.clone());
         commands
@@ -152,7 +152,11 @@ mod tests {
         let backlog = submit(&mut pending, OTHER, 0..50);
         for (height, block) in (0..).zip(backlog.chunks(2).take(10)) {
             commit(&mut fairness, &mut pending, block, height);
-            assert_eq!(fairness.next_to_forward(None), None, "honest overload, at height {height}");
+            assert_eq!(
+                fairness.next_to_forward(None),
+                None,
+                "an overloaded but honest primary is not blamed, at height {height}"
+            );
         }
         let junk = submit(&mut pending, OTHER, 100..110);
         commit(&mut fairness, &mut pending, &[&backlog[20..21], &junk].concat(), 10);
@@ -165,7 +169,7 @@ mod tests {
         let (held, own) = (submit(&mut pending, OTHER, 0..1), submit(&mut pending, ME, 1..9));
         commit(&mut fairness, &mut pending, &own[..2], 0);
         commit(&mut fairness, &mut pending, &own[2..4], 1);
-        let through = pending.ticket(&held[0]).expect("it waits");
+        let through = pending.ticket(&held[0]).expect("the command is pending");
         fairness.note_forwarded(OTHER, through, pending.ticket(&own[7]), Millis::from_secs(1));
         assert_eq!(fairness.next_to_forward(Some(Millis::ZERO)), None);
         assert_eq!(commit(&mut fairness, &mut pending, &own[4..6], 2), None);
@@ -184,7 +188,7 @@ mod tests {
         commit(&mut fairness, &mut pending, &junk[..1], 0);
         commit(&mut fairness, &mut pending, &junk[1..2], 1);
         assert_eq!(fairness.next_to_forward(None), Some(primary));
-        let through = pending.ticket(&junk[2]).expect("it waits");
+        let through = pending.ticket(&junk[2]).expect("the command is pending");
         fairness.note_forwarded(primary, through, None, Millis::from_secs(1));
         commit(&mut fairness, &mut pending, &junk[2..3], 2);
         assert_eq!(fairness.next_to_forward(None), Some(OTHER));

@@ -162,15 +162,15 @@ mod tests {
     const VIEW: View = View::new(1);
 
     fn patience() -> Patience {
-        Patience::new(CommitteeSize::new(4).expect("four"), ViewTimes::default())
+        Patience::new(CommitteeSize::new(4).expect("4 is a valid committee size"), ViewTimes::default())
     }
 
     fn looks(patience: &mut Patience, oldest: &[(u16, &str)]) -> Look {
-        let now = patience.looks.expect("it runs");
+        let now = patience.looks.expect("the timer is running");
         let oldest = oldest
             .iter()
             .map(|(submitter, name)| (ReplicaIndex::new(*submitter), Digest::of(name.as_bytes())));
-        let look = patience.look(now, VIEW, oldest).expect("it is time");
+        let look = patience.look(now, VIEW, oldest).expect("a check is due");
         patience.start(now, VIEW);
         look
     }
@@ -185,7 +185,7 @@ mod tests {
             let served = format!("command {number}");
             let look = looks(&mut patience, &[(0, &served), (1, "left out")]);
             let expected = Look { is_stuck: false, some_wait: number > 0, some_are_left_out: false };
-            assert_eq!(look, expected, "look {number}");
+            assert_eq!(look, expected, "check {number}");
         }
         patience.committed(VIEW);
         assert!(looks(&mut patience, &[(1, "left out")]).some_are_left_out);
@@ -199,7 +199,7 @@ mod tests {
         let time = |patience: &mut Patience, view| {
             patience.begin();
             patience.start(Millis::ZERO, View::new(view));
-            patience.gives_up.expect("it runs").as_millis()
+            patience.gives_up.expect("the timer is running").as_millis()
         };
         assert_eq!([1, 2, 3, 4].map(|view| time(&mut patience, view)), [1_000, 1_500, 2_250, 3_375]);
         patience.committed(View::new(4));

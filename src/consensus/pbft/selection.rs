@@ -65,7 +65,7 @@ mod tests {
         ];
         for (known, height, names) in cases {
             let changes = known.map(|(decided, prepared)| change(decided, prepared));
-            let selection = Selection::of(&changes).expect("there are three");
+            let selection = Selection::of(&changes).expect("there are three view changes");
             assert_eq!(selection.decided.height, Height::new(height), "{known:?}");
             let expected = names.and_then(|of: usize| changes[of].prepared.as_ref());
             assert_eq!(selection.again, expected, "{known:?}");

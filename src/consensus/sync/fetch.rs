@@ -277,7 +277,10 @@ mod tests {
         for _ in 0..asked {
             let (peer, request) = fetch.next_request(ME, committed, now).expect("a request is due");
             assert!(fetch.awaits(peer, &request));
-            assert!(fetch.answered(peer) && !fetch.awaits(peer, &request), "one answer each");
+            assert!(
+                fetch.answered(peer) && !fetch.awaits(peer, &request),
+                "each request admits one response"
+            );
             match names[peer.as_usize()] {
                 Some(height) => {
                     let target = fetch.gone(peer, checkpoint(height), committed, ONE_HONEST);
@@ -303,7 +306,7 @@ mod tests {
         assert_eq!(
             begins_at([Some(512), None, Some(512), None, None], 500),
             None,
-            "f alone are not believed"
+            "offers from only f peers are not trusted"
         );
     }
 
@@ -327,8 +330,8 @@ mod tests {
             fetch.done();
             asked
         };
-        assert!((3..=6).contains(&asked(20, false)), "in its turns 1, 2, 4, 8 and 16");
-        assert!(asked(40, true) > 20, "at once after the turns that it has lost");
+        assert!((3..=6).contains(&asked(20, false)), "the peer is asked in its turns 1, 2, 4, 8 and 16");
+        assert!(asked(40, true) > 20, "the peer is asked regularly again after its skipped turns");
         assert_eq!(asked(20, true), 20);
     }
 
@@ -374,7 +377,10 @@ mod tests {
             [1, 1, 2, 4, 8, 8].map(|times| times * FETCH_DEADLINE.as_millis())
         );
         fetch.helped(ReplicaIndex::new(0), Height::new(1));
-        assert!(fetch.next_request(ME, Height::ZERO, now).is_some(), "at once");
+        assert!(
+            fetch.next_request(ME, Height::ZERO, now).is_some(),
+            "progress makes the next request due immediately"
+        );
         assert_eq!(fetch.deadline(), Some(now.plus(FETCH_DEADLINE)));
     }
 
@@ -404,7 +410,7 @@ mod tests {
             fetch.gone(ReplicaIndex::new(place), checkpoint(512), Height::ZERO, ONE_HONEST).is_some()
         };
         assert!(!gone(0, &[]) && !gone(1, &[]));
-        assert!(!gone(2, &[1]), "two of three");
+        assert!(!gone(2, &[1]), "only two of the three required offers remain");
         assert!(gone(1, &[]));
     }
 

@@ -266,7 +266,7 @@ mod tests {
         let first = usize::try_from(request.first).expect("small");
         let chunks = (first..snapshot.chunks().len()).take(chunks).map(|place| ProvenChunk {
             bytes: std::sync::Arc::clone(&snapshot.chunks()[place]),
-            proof: InclusionProof::of(&leaves, place).expect("inside"),
+            proof: InclusionProof::of(&leaves, place).expect("the index is in range"),
         });
         Chunks { height: request.height, root: request.root, first: request.first, chunks: chunks.collect() }
     }
@@ -288,7 +288,7 @@ mod tests {
             asked.push(peer.place());
         }
         assert_eq!(asked, [1, 2, 3, 1]);
-        let (of, whole) = transfer.finished().expect("all of it is here");
+        let (of, whole) = transfer.finished().expect("all chunks were received");
         assert_eq!((of, whole), (checkpoint(8), snapshot()));
         assert!(transfer.progress().is_none() && transfer.next_request(Millis::ZERO).is_none());
     }
@@ -338,7 +338,7 @@ mod tests {
         assert_eq!(transfer.take(peer, beyond), Taken::Again);
         assert_eq!(transfer.progress().expect("a target").here, 0);
         assert_eq!(transfer.take(peer, honest(&request, 3)), Taken::Yes);
-        assert_eq!(transfer.take(peer, honest(&request, 3)), Taken::Again, "a late copy");
+        assert_eq!(transfer.take(peer, honest(&request, 3)), Taken::Again, "a late duplicate is ignored");
         assert_eq!(transfer.progress().expect("a target").here, 3);
     }
 
@@ -352,9 +352,13 @@ mod tests {
         transfer.gone(ReplicaIndex::new(1), &checkpoint(16));
         assert_eq!(target(&transfer), 8);
         transfer.gone(ReplicaIndex::new(2), &checkpoint(12));
-        assert_eq!(target(&transfer), 12, "the lowest: no higher than what an honest peer holds");
+        assert_eq!(
+            target(&transfer),
+            12,
+            "the lower offer is chosen, so it is no higher than an honest peer's"
+        );
         transfer.want(checkpoint(20), false);
-        assert_eq!(target(&transfer), 12, "one at a time");
+        assert_eq!(target(&transfer), 12, "only one transfer runs at a time");
     }
 
     #[test]
@@ -366,15 +370,18 @@ mod tests {
         assert_eq!(target(&transfer), 12);
         // Only the faulty peer that offered that checkpoint still has it.
         transfer.gone(ReplicaIndex::new(3), &checkpoint(20));
-        assert_eq!(target(&transfer), 20, "what replica 1 said stands");
+        assert_eq!(target(&transfer), 20, "replica 1's offer still counts");
         let (peer, request) = transfer.next_request(Millis::ZERO).expect("a chunk is missing");
         assert_eq!(peer, ReplicaIndex::new(1));
         assert!(!transfer.answered(peer, &ChunkRequest { first: 1, ..request }));
         assert!(!transfer.answered(ReplicaIndex::new(2), &request));
-        assert!(transfer.answered(peer, &request) && !transfer.answered(peer, &request), "once");
+        assert!(
+            transfer.answered(peer, &request) && !transfer.answered(peer, &request),
+            "each request admits one response"
+        );
         assert_eq!(transfer.take(peer, honest(&request, 1)), Taken::Yes);
         transfer.gone(ReplicaIndex::new(2), &checkpoint(28));
-        assert_eq!(target(&transfer), 20, "replica 1 has it after all");
+        assert_eq!(target(&transfer), 20, "replica 1 withdrew its offer by delivering a chunk");
     }
 
     #[test]
@@ -388,6 +395,9 @@ mod tests {
         assert!(!overtaken(false, 7, 4));
         assert!(overtaken(false, 8, 4));
         assert!(!overtaken(true, 9, 4));
-        assert!(overtaken(true, 14, 12), "a later checkpoint is sound again");
+        assert!(
+            overtaken(true, 14, 12),
+            "a later stable checkpoint shows that the local state is correct again"
+        );
     }
 }

@@ -39,10 +39,10 @@ pub enum CertificateError {
     #[error("{0} is not in the committee")]
     Stranger(ReplicaIndex),
     /// The signers are not in ascending order, or one appears twice.
-    #[error("the signers are not distinct and in order")]
+    #[error("the certificate's signers are not sorted, or one appears twice")]
     SignersOutOfOrder,
     /// There are too few or too many signers.
-    #[error("{got} signers; a certificate has {needed} to {most}")]
+    #[error("the certificate has {got} signers but needs between {needed} and {most}")]
     WrongCount {
         /// The number of signers in the certificate.
         got: usize,
@@ -55,16 +55,16 @@ pub enum CertificateError {
     #[error("the signature of {0} does not verify")]
     BadSignature(ReplicaIndex),
     /// A certificate is for view 0 but is not the genesis certificate.
-    #[error("the certificate is not the one of genesis")]
+    #[error("a certificate for view 0 must be this epoch's genesis certificate")]
     NotGenesis,
     /// The QC inside a timeout or timeout certificate is not from the highest view that was signed for.
-    #[error("the highest certificate is not the one that the signers named")]
+    #[error("the embedded quorum certificate is not from the highest view that the signers reported")]
     HighestNotProven,
     /// An embedded certificate is not from an earlier view than the message that it justifies.
-    #[error("a certificate is of its own or a later view")]
+    #[error("the embedded certificate must be from an earlier view")]
     FromTheFuture,
     /// A checkpoint or prepared block comes with a certificate for a different block.
-    #[error("the checkpoint and the certificate beside it are of different blocks")]
+    #[error("the attached certificate is for a different block")]
     AnotherBlock,
 }
 

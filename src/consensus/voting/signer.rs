@@ -55,7 +55,10 @@ impl Signer {
 
     /// Signs the only statement of `kind` for `slot`. Panics if this or a later slot is already signed.
     pub(crate) fn sign<T: BorshSerialize>(&mut self, kind: StatementKind, slot: Slot, body: &T) -> Signature {
-        assert!(self.newest(kind) < slot, "one {kind:?} a slot, and none for an earlier one");
+        assert!(
+            self.newest(kind) < slot,
+            "cannot sign a {kind:?} twice for one slot, or for an earlier slot"
+        );
         self.newest.insert(kind, slot);
         self.key.sign(&statement(&self.committee, kind, body))
     }

@@ -106,7 +106,7 @@ mod tests {
     }
 
     fn votes() -> Votes {
-        Votes::new(StatementKind::Vote, CommitteeSize::new(4).expect("four may be a committee"))
+        Votes::new(StatementKind::Vote, CommitteeSize::new(4).expect("4 is a valid committee size"))
     }
 
     #[test]
@@ -119,9 +119,10 @@ mod tests {
         assert!(!votes.has(vote(0, 7, 6).get()) && !votes.has(vote(1, 7, 5).get()));
         assert_eq!(votes.count(vote(1, 7, 5)), Counted::Yes);
         assert_eq!(votes.count(vote(2, 7, 6)), Counted::Yes);
-        assert!(votes.certificate(slot(7)).is_none(), "three voted, and two of them for one height");
+        assert!(votes.certificate(slot(7)).is_none(), "only two of the three votes have the same height");
         assert_eq!(votes.count(vote(3, 7, 5)), Counted::Yes);
-        let certificate = votes.certificate(slot(7)).expect("three of four").into_inner();
+        let certificate =
+            votes.certificate(slot(7)).expect("three matching votes of four are a quorum").into_inner();
         let signers: Vec<_> = certificate.signatures.iter().map(|(signer, _)| signer.place()).collect();
         assert_eq!((certificate.view, certificate.height), (View::new(7), Height::new(5)));
         assert_eq!(signers, [0, 1, 3]);

@@ -81,9 +81,9 @@ impl Cluster {
 fn a_plan_of_high_risk_takes_two_sources_and_two_operators() {
     let mut cluster = Cluster::of(&risky());
     assert_eq!(cluster.window(FIRST, &seen(2, 2)), None);
-    assert_eq!(cluster.window(FIRST + 1, &seen(37, 2)), None, "only the engine says so");
-    assert_eq!(cluster.window(FIRST + 2, &seen(2, 37)), None, "only the desk says so");
-    let plan = cluster.window(FIRST + 3, &seen(37, 37)).expect("both say so");
+    assert_eq!(cluster.window(FIRST + 1, &seen(37, 2)), None, "only the engine shows the symptom");
+    assert_eq!(cluster.window(FIRST + 2, &seen(2, 37)), None, "only the desk shows the symptom");
+    let plan = cluster.window(FIRST + 3, &seen(37, 37)).expect("both sources show the symptom");
     let digest = Digest::of(&plan.to_bytes());
     assert_eq!(cluster.newest_line(), (Mode::Waiting, digest));
     cluster.approve(0, &plan);

@@ -38,7 +38,7 @@ fn a_limit_that_comes_near_is_planned_for_by_all_and_by_one_that_joined_meanwhil
         let value = backlog(i64::try_from(index).expect("small"));
         cluster.window(FIRST + index, &value).map(|plan| (index, plan))
     });
-    let (index, plan) = first.expect("it comes near");
-    assert_eq!(index, 70, "thirty windows of ten seconds before");
+    let (index, plan) = first.expect("the backlog approaches the limit");
+    assert_eq!(index, 70, "thirty ten-second windows before the limit is reached");
     assert_eq!((plan.desired, plan.reason), (DesiredState::Slots { slots: 6 }, Reason::Detector));
 }

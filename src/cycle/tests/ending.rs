@@ -49,11 +49,11 @@ fn base(cluster: &Cluster, signers: &[SecretKey]) -> Base {
 #[test]
 fn whoever_trusts_a_root_is_led_to_the_one_that_took_effect() {
     let (cluster, base) = ended(&next(0), &replica_keys()[..3]);
-    let bytes = borsh::to_vec(&Ending::of(&base).expect("it tells of an end")).expect("in memory");
+    let bytes = borsh::to_vec(&Ending::of(&base).expect("the checkpoint ends the epoch")).expect("in memory");
     let ending: Ending = borsh::from_slice(&bytes).expect("it was written");
     let root = ending.verify(&first()).expect("a quorum has certified it");
     assert_eq!(root.root(), &next(0));
-    let origin = root.committee().origin().expect("its epoch begins with a state");
+    let origin = root.committee().origin().expect("the epoch has an initial state");
     assert_eq!(origin.height, cluster.tip.height);
 
     // Every replica starts the next epoch from that same state.
@@ -66,8 +66,10 @@ fn whoever_trusts_a_root_is_led_to_the_one_that_took_effect() {
             me: ReplicaIndex::new(place),
             key: replica_keys()[usize::from(place)].clone(),
         })
-        .expect("the genesis is sound");
-        cycle.install(&cluster.cycles[usize::from(place)].snapshot()).expect("the epoch before ended in it");
+        .expect("the genesis is valid");
+        cycle
+            .install(&cluster.cycles[usize::from(place)].snapshot())
+            .expect("this is the previous epoch's final state");
         cycle
     };
     let (one, other) = (begin(0), begin(3));
@@ -82,10 +84,13 @@ fn a_root_that_did_not_take_effect_leads_nowhere_though_all_owners_signed_it() {
     let (_, base_of_other) = ended(&next(1), &replica_keys()[..3]);
     // Combine the certificate from one ending with the root from the other.
     let mixed = Base { snapshot: base_of_other.snapshot, ..base_of_one };
-    assert_eq!(Ending::of(&mixed).expect("it looks like one").verify(&first()), Err(EndingError::NotAnEnd));
+    assert_eq!(
+        Ending::of(&mixed).expect("the proof is well-formed").verify(&first()),
+        Err(EndingError::NotAnEnd)
+    );
 
     let (_, by_two) = ended(&next(0), &replica_keys()[..2]);
-    let refused = Ending::of(&by_two).expect("it looks like one").verify(&first());
+    let refused = Ending::of(&by_two).expect("the proof is well-formed").verify(&first());
     assert!(matches!(refused, Err(EndingError::NotCertified { .. })), "{refused:?}");
 
     // Even a quorum of replicas cannot appoint a committee. Only the owners can.
@@ -96,7 +101,7 @@ fn a_root_that_did_not_take_effect_leads_nowhere_though_all_owners_signed_it() {
     let committee = first().committee().clone();
     let base =
         Base { checkpoint: StableCheckpoint::signed(&committee, checkpoint, &replica_keys()), snapshot };
-    let refused = Ending::of(&base).expect("it looks like one").verify(&first());
+    let refused = Ending::of(&base).expect("the proof is well-formed").verify(&first());
     assert!(matches!(refused, Err(EndingError::Root(RootError::TooFewOwners { .. }))), "{refused:?}");
 }
 
@@ -125,8 +130,8 @@ fn after_a_lost_quorum_the_owners_root_leads_on_from_the_newest_state_that_is_le
         let root = Root { recovery: Some(recovery), ..next(1) };
         let signed = seal(ROOT_TYPE, root.to_bytes(), &owner_keys()[..3]);
         let signed = VerifiedRoot::following(first().before(), &signed).expect("enough owners have signed");
-        let next = Ending::lost(&signed).verify(&first()).expect("it follows");
-        let origin = next.committee().origin().expect("it begins with a state");
+        let next = Ending::lost(&signed).verify(&first()).expect("the recovery root is a valid successor");
+        let origin = next.committee().origin().expect("the epoch has an initial state");
         assert_eq!(origin.begins_at().number(), cluster.tip.height.number() + (1 << 32));
 
         let mut cycle = Cycle::new(CycleConfig {
@@ -137,14 +142,14 @@ fn after_a_lost_quorum_the_owners_root_leads_on_from_the_newest_state_that_is_le
             me: ReplicaIndex::new(0),
             key: replica_keys()[0].clone(),
         })
-        .expect("the genesis is sound");
-        cycle.install(&left.snapshot()).expect("it is the state that is left");
+        .expect("the genesis is valid");
+        cycle.install(&left.snapshot()).expect("this is the surviving state");
         assert_eq!(cycle.state().cycle().number(), left.state().cycle().number() + (1 << 32));
         assert_eq!((cycle.state().now(), cycle.state().next_root()), (left.state().now(), None));
         let written = cycle.snapshot();
         let root = cycle.root();
-        cycle.install(&written).expect("a newcomer takes the epoch's later states, too");
-        assert_eq!(cycle.root(), root, "cycles leap once");
+        cycle.install(&written).expect("a new replica also accepts the epoch's later states");
+        assert_eq!(cycle.root(), root, "the cycle number jumps only once");
     }
     // A root that is not a recovery root needs a quorum's certificate.
     let signed = seal(ROOT_TYPE, next(0).to_bytes(), &owner_keys());

@@ -27,7 +27,7 @@ fn starved() -> Genesis {
         Step::Compare(Comparison::More),
     ];
     let names = vec!["backlog".to_owned(), "workers".to_owned()];
-    let expression = Expression::new(names, steps).expect("it is one");
+    let expression = Expression::new(names, steps).expect("the expression is valid");
     let mut genesis = genesis();
     let policy = &mut genesis.policies[0];
     let mut workers = policy.indicator.clone();
@@ -67,7 +67,7 @@ fn a_policy_over_two_series_acts_on_both_and_falls_back_when_one_is_gone() {
         };
         let Some(plan) = cluster.window(FIRST + index, &levels(seen)) else { continue };
         cluster.answer(&plan, index, Outcome::Applied {});
-        let DesiredState::Slots { slots } = plan.desired else { panic!("{plan:?} is of no pool") };
+        let DesiredState::Slots { slots } = plan.desired else { panic!("{plan:?} is not for a pool") };
         tried.push((index, slots, plan.reason, plan.verify.op));
         if index == 1 {
             let snapshot = cluster.cycles[1].snapshot();
@@ -92,5 +92,5 @@ fn a_policy_over_two_series_acts_on_both_and_falls_back_when_one_is_gone() {
         }
     }
     assert_eq!(effects, [Effect::Better, Effect::Inconclusive]);
-    assert_eq!(blind, 11, "it is found in every window in which it lasts");
+    assert_eq!(blind, 11, "the finding repeats in every window while the policy is blind");
 }

@@ -188,7 +188,11 @@ fn the_example_pauses_the_dag_that_fails_three_times_in_half_an_hour_and_leaves_
         fleet.rest(5);
     }
     assert_eq!(fleet.fail(&[("often", 1)]), ["airflow/dag/often paused"]);
-    assert_eq!(fleet.fail(&[("often", 5)]), NONE, "tasks that were running still fail");
+    assert_eq!(
+        fleet.fail(&[("tasks that were already running still fail", 5)]),
+        NONE,
+        "tasks that were running still fail"
+    );
     fleet.rest(1);
     assert_eq!(fleet.fail(&[("rarely", 1)]), NONE, "its first failure is 30 minutes old");
     fleet.rest(20);
@@ -217,9 +221,13 @@ fn counts_outlast_other_targets_and_a_restart_and_a_target_in_shadow_gets_advice
     assert_eq!(advised, ["keeps-failing@airflow/dag/added"]);
     let acting = genesis(EXAMPLE, "added also stays");
     fleet.sign(&[0], &acting);
-    assert_eq!(fleet.fail(&[]), NONE, "its owner alone cannot take it out of shadow");
+    assert_eq!(fleet.fail(&[]), NONE, "its owner alone cannot take it out of shadow mode");
     fleet.sign(&[1], &acting);
-    assert_eq!(fleet.fail(&[]), ["airflow/dag/added paused"], "another instance's cooldown is not its own");
+    assert_eq!(
+        fleet.fail(&[]),
+        ["another instance's cooldown does not apply to it"],
+        "another instance's cooldown is not its own"
+    );
 }
 
 #[test]
@@ -240,7 +248,7 @@ fn replicas_refuse_a_target_that_a_template_does_not_fit() {
     wanted.targets[1].kind = quorate_documents::policy::TargetKind::Notice;
     fleet.sign(&[0, 1], &wanted);
     let Some(Change::OperatorRequestRefused { why, .. }) = fleet.cluster.said[0].changes.last() else {
-        panic!("it is taken")
+        panic!("the request was accepted")
     };
     assert!(why.to_string().contains("1 of its 2 targets (airflow/dag/b)"), "{why}");
 }

@@ -78,7 +78,7 @@ fn a_symptom_lasts_on_when_its_policy_moves_and_begins_anew_when_it_changes() {
         .collect();
     let (index, plan) = later.first().expect("the cooldown is over within ten windows");
     assert_eq!(plan.policy, Digest::of_value(&changed));
-    assert!(*index > FIRST + 8, "plans of before the change count for its cooldown: {index}");
+    assert!(*index > FIRST + 8, "plans from before the change count towards the cooldown: {index}");
 }
 
 #[test]

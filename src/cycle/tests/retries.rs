@@ -57,7 +57,11 @@ fn a_failure_in_the_rest_after_a_retry_is_retried_when_the_rest_ends_though_noth
     assert_eq!(cluster.window(FIRST, &failed(0)), None);
     let first = cluster.window(FIRST + 1, &failed(2)).expect("two tasks failed");
     cluster.answer(&first, 1, Outcome::Applied {});
-    assert_eq!(cluster.window(FIRST + 2, &failed(1)), None, "one more failed, and the policy rests");
+    assert_eq!(
+        cluster.window(FIRST + 2, &failed(1)),
+        None,
+        "one more task failed, but the policy is in cooldown"
+    );
     assert_eq!(cluster.window(FIRST + 3, &failed(0)), None);
     // A replica restored from a snapshot also has the outstanding failure.
     let snapshot = cluster.cycles[1].snapshot();
@@ -76,13 +80,16 @@ fn a_failure_in_the_rest_after_a_retry_is_retried_when_the_rest_ends_though_noth
         plans.push(plan);
     }
     let [second, third] = plans.as_slice() else { panic!("two plans, not {plans:?}") };
-    assert_eq!(span(second).0, span(&first).1, "it begins where the first ended");
-    assert!(span(second).1 >= WindowIndex::new(FIRST + 2).close(WINDOW), "the failure is in its span");
+    assert_eq!(span(second).0, span(&first).1, "the second period starts where the first ended");
+    assert!(
+        span(second).1 >= WindowIndex::new(FIRST + 2).close(WINDOW),
+        "the failure is within the retried period"
+    );
     for (plan, before) in [(second, &first), (third, second)] {
         let waited = plan.issued_at.since(before.issued_at);
-        assert!(waited >= REST, "{waited:?} is not a rest");
+        assert!(waited >= REST, "{waited:?} is shorter than the cooldown");
         let longest = Millis::new(REST.as_millis() * 5 / 4);
         assert!(waited < longest.plus(WINDOW.times(2)), "{waited:?}: it waits no longer than it must");
     }
-    assert_eq!(span(third).0, span(second).0, "what the second did not do is in the third");
+    assert_eq!(span(third).0, span(second).0, "the third plan covers what the second failed to retry");
 }

@@ -9,7 +9,7 @@ use quorate_documents::{
 use quorate_knowledge::log::change::{Change, Effect};
 
 fn slots(plan: &Plan) -> u32 {
-    let DesiredState::Slots { slots } = plan.desired else { panic!("{plan:?} is of no pool") };
+    let DesiredState::Slots { slots } = plan.desired else { panic!("{plan:?} is not for a pool") };
     slots
 }
 
@@ -38,7 +38,7 @@ fn what_made_things_worse_is_taken_back_by_all_and_its_policy_rests_twice_as_lon
         let Change::EffectSettled { effect, .. } = change else { return None };
         Some(*effect)
     });
-    assert_eq!(effects.collect::<Vec<_>>(), [Effect::Worse; 4], "what took it back did not help either");
+    assert_eq!(effects.collect::<Vec<_>>(), [Effect::Worse; 4], "the rollbacks did not help either");
 }
 
 /// Returns how many consecutive plans try to roll back the first plan, while the backlog keeps growing. The
@@ -55,7 +55,7 @@ fn taken_back(answers: &[&[Outcome]]) -> usize {
         };
         let said: &[Outcome] = match reasons.len().checked_sub(1) {
             None => &[Outcome::Applied {}],
-            Some(further) => answers.get(further).or(answers.last()).expect("there is one"),
+            Some(further) => answers.get(further).or(answers.last()).expect("`answers` is not empty"),
         };
         for (outcome, counter) in said.iter().zip(counters.by_ref()) {
             cluster.answer(&plan, counter, outcome.clone());
@@ -63,7 +63,7 @@ fn taken_back(answers: &[&[Outcome]]) -> usize {
         reasons.push(plan.reason);
     }
     let rollbacks = reasons[1..].iter().take_while(|reason| **reason == Reason::Rollback).count();
-    assert!(reasons.len() > 1 + rollbacks, "the policy goes on: {reasons:?}");
+    assert!(reasons.len() > 1 + rollbacks, "the policy keeps planning: {reasons:?}");
     rollbacks
 }
 
@@ -73,7 +73,11 @@ fn what_could_not_be_taken_back_is_tried_again_but_not_for_ever_and_not_against_
     assert_eq!(taken_back(&[&applied]), 1);
     assert_eq!(taken_back(&[&fails, &applied]), 2);
     assert_eq!(taken_back(&[&fails]), 3);
-    assert_eq!(taken_back(&[&[Outcome::Applied {}, Outcome::Reverted {}]]), 1, "somebody put it back");
+    assert_eq!(
+        taken_back(&[&[Outcome::Applied {}, Outcome::Reverted {}]]),
+        1,
+        "the rollback was reverted manually"
+    );
 }
 
 #[test]

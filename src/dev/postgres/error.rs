@@ -24,8 +24,8 @@ pub enum PostgresError {
     NotInstalled,
     /// The server's user cannot access the data directory.
     #[error(
-        "Postgres refuses to run as root, and the user it runs as instead (uid {uid}) may not enter {folder}; \
-         choose a data directory elsewhere, or allow it with: chmod o+x {folder}"
+        "Postgres cannot run as root, and the user it runs as instead (uid {uid}) cannot access \
+         {folder}; choose another data directory, or allow access with: chmod o+x {folder}"
     )]
     Unreachable {
         /// The directory that denies access.
@@ -65,7 +65,7 @@ pub enum PostgresError {
         output: String,
     },
     /// The server is running but does not accept connections.
-    #[error("Postgres did not accept a connection within {} s; its log ends: {log}", START_TIMEOUT.as_secs())]
+    #[error("Postgres did not accept a connection within {} s; its log ends with: {log}", START_TIMEOUT.as_secs())]
     NotReady {
         /// The last lines of the server's log.
         log: String,
@@ -78,7 +78,9 @@ pub enum PostgresError {
 #[derive(Debug, thiserror::Error)]
 pub enum EnsureDatabaseError {
     /// The database name would need quoting.
-    #[error("{0:?} is not a database name: 1 to 63 characters of a-z 0-9 _ are allowed, a letter first")]
+    #[error(
+        "{0:?} is not a valid database name: use 1 to 63 characters of a-z 0-9 _, starting with a letter"
+    )]
     Name(String),
     /// The server returned an error or did not respond.
     #[error("cannot create the database {name}")]

@@ -66,7 +66,7 @@ impl Folder {
         }
         let data_dir = data_dir.canonicalize().map_err(io_error("resolve", data_dir))?;
         for folder in data_dir.ancestors() {
-            let metadata = folder.metadata().map_err(io_error("look at", folder))?;
+            let metadata = folder.metadata().map_err(io_error("read the metadata of", folder))?;
             if !user.may_enter(&metadata) {
                 return Err(PostgresError::Unreachable { folder: folder.to_owned(), uid: user.uid() });
             }
@@ -233,7 +233,7 @@ pub(super) fn private_folder(folder: &Path, user: ServerUser) -> Result<(), Post
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         Err(source) => return Err(PostgresError::Io { doing: "create", path: folder.to_owned(), source }),
     }
-    let metadata = folder.symlink_metadata().map_err(io_error("look at", folder))?;
+    let metadata = folder.symlink_metadata().map_err(io_error("read the metadata of", folder))?;
     if metadata.is_dir() && metadata.uid() == user.uid() {
         Ok(())
     } else {

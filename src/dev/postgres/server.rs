@@ -62,7 +62,7 @@ impl PrivatePostgres {
     pub async fn temporary() -> Result<Self, PostgresError> {
         let mut suffix = [0; 8];
         getrandom::fill(&mut suffix).map_err(|error| PostgresError::Io {
-            doing: "draw a random name for",
+            doing: "generate a random directory name in",
             path: std::env::temp_dir(),
             source: io::Error::other(error),
         })?;

@@ -47,7 +47,7 @@ impl Genesis {
         let fault = |instance: &Policy| {
             if let Some(missing) = instance.relies_on().find(|name| self.policy(name).is_none()) {
                 let other = split_instance_name(missing).map_or(missing, |(template, _)| template);
-                return Some(format!("it relies on policy {other}, which does not cover them"));
+                return Some(format!("it depends on policy {other}, which does not cover these targets"));
             }
             let action = instance.action.as_ref()?;
             let kind = &self.target(&action.target)?.kind;
@@ -112,15 +112,17 @@ pub fn check_over(policy: &Policy) -> Result<(), &'static str> {
         (policy.indicator.statistic, policy.indicator.combine) == (Statistic::Increase, Combine::Sum);
     if !is_sum || !matches!(policy.condition, Condition::Threshold { .. }) {
         return Err(
-            "`over` adds events up: it goes with `above` or `below`, the statistic `increase`, and no `combine`",
+            "`over` sums events, so it requires `above` or `below`, the statistic `increase`, and no \
+             `combine`",
         );
     }
     if over == Millis::ZERO || over > LONGEST_SPAN {
-        return Err("`over` is more than 0 and at most 31 days");
+        return Err("`over` must be more than 0 and at most 31 days");
     }
     if policy.is_judged() && policy.action.as_ref().is_some_and(|action| action.verify_within < over) {
         return Err(
-            "`verify_within` must be at least `over`: until then, the events before a plan count against it",
+            "`verify_within` must be at least `over`; otherwise events from before a plan would count \
+             against it",
         );
     }
     Ok(())
@@ -130,13 +132,14 @@ pub fn check_over(policy: &Policy) -> Result<(), &'static str> {
 fn check_templates(genesis: &Genesis, policy: &Policy) -> Result<(), &'static str> {
     let is_template = |name: &str| genesis.templates().iter().any(|template| template.policy.name == name);
     if !genesis.templates().is_empty() && split_instance_name(&policy.name).is_some() {
-        return Err("only instances have `@` in their names");
+        return Err("a policy name cannot contain `@`, which is reserved for template instances");
     }
     match (&policy.for_each, &policy.condition) {
-        (Some(_), Condition::Conservation { .. }) => Err("a conservation check has no `for_each`"),
-        (None, _) if policy.relies_on().any(is_template) => Err(
-            "it relies on a policy with `for_each`, so it needs `for_each` too: that says which instance it means",
-        ),
+        (Some(_), Condition::Conservation { .. }) => Err("a conservation check cannot use `for_each`"),
+        (None, _) if policy.relies_on().any(is_template) => {
+            Err("the policy depends on a policy with `for_each`, so it needs `for_each` too in order to \
+             select the instance")
+        }
         (_, _) => Ok(()),
     }
 }
@@ -162,7 +165,7 @@ fn check(genesis: &Genesis, policies: &[Policy], place: usize) -> Result<(), Gen
     check_expression(policies, place).map_err(refused)?;
     let is_check = |policy: &Policy| matches!(policy.condition, Condition::Conservation { .. });
     if !is_check(policy) && policies[..place].last().is_some_and(is_check) {
-        return Err(refused("conservation checks stand after all other policies"));
+        return Err(refused("conservation checks must come after all other policies"));
     }
     check_fallback(policy).map_err(refused)?;
     if let Some(action) = &policy.action {
@@ -175,7 +178,7 @@ fn check(genesis: &Genesis, policies: &[Policy], place: usize) -> Result<(), Gen
         })?;
         check_action(action, kind).map_err(refused)?;
         if action.change == Change::Notify && ShortName::new(&policy.name).is_err() {
-            return Err(refused("people are told its name, which has characters of a-z A-Z 0-9 . _ - / :"));
+            return Err(refused("the name of a policy that notifies may contain only a-z A-Z 0-9 . _ - / :"));
         }
         check_approvals(action, &genesis.parameters).map_err(refused)?;
         check_witnesses(policy, action, policies)?;
@@ -199,7 +202,11 @@ fn check_expression(policies: &[Policy], place: usize) -> Result<(), &'static st
         }
         Some(_) | None => others.len() + 1 == expression.names().len(),
     };
-    if has_indicators { Ok(()) } else { Err("an expression has an indicator for each series that it names") }
+    if has_indicators {
+        Ok(())
+    } else {
+        Err("an expression needs exactly one indicator for each series that it names")
+    }
 }
 
 /// Looks up a policy that the expression of the policy at index `asking` refers to with `found()`.
@@ -213,12 +220,14 @@ pub fn asked_policy<'a>(
 ) -> Result<&'a Policy, &'static str> {
     let asked = policies.iter().enumerate().find(|(_, policy)| policy.name == name);
     match asked {
-        None => Err("an expression asks for a policy that does not exist"),
+        None => Err("the expression refers to a policy that does not exist"),
         Some((_, Policy { condition: Condition::Capacity(_), .. })) => {
-            Err("a capacity model is found in every window: it says nothing to an expression")
+            Err("an expression cannot refer to a capacity model, because that produces a finding in every \
+                 window")
         }
         Some((place, Policy { condition: Condition::Expression { .. }, .. })) if place > asking => {
-            Err("an expression asks only for itself and for expressions that stand before it")
+            Err("an expression cannot refer to an expression that is declared after it; reorder the \
+                 policies")
         }
         Some((_, policy)) => Ok(policy),
     }
@@ -227,7 +236,7 @@ pub fn asked_policy<'a>(
 fn check_witnesses(policy: &Policy, action: &Action, policies: &[Policy]) -> Result<(), GenesisError> {
     let refused = |why| GenesisError::Policy { name: policy.name.clone(), why };
     if action.witnesses.len() > MAX_WITNESSES {
-        return Err(refused("it has more than 8 witnesses"));
+        return Err(refused("a policy may have at most 8 witnesses"));
     }
     for (place, name) in action.witnesses.iter().enumerate() {
         let unknown = || GenesisError::UnknownWitness { policy: policy.name.clone(), witness: name.clone() };
@@ -249,7 +258,9 @@ pub fn check_witness(policy: &Policy, witness: &Policy) -> Result<(), &'static s
         return Err("a policy cannot be its own witness");
     }
     match witness.condition {
-        Condition::Capacity(_) => Err("a capacity model is found in every window: it witnesses nothing"),
+        Condition::Capacity(_) => {
+            Err("a capacity model cannot be a witness, because it produces a finding in every window")
+        }
         Condition::Threshold { .. }
         | Condition::Absence { .. }
         | Condition::Inactivity { .. }
@@ -266,15 +277,16 @@ fn check_approvals(action: &Action, parameters: &Parameters) -> Result<(), &'sta
         return Err("a plan needs at least 1 approval at medium risk, and 2 at high");
     }
     if !usize::try_from(needed).is_ok_and(|needed| needed <= MAX_OPERATORS) {
-        return Err("there are at most 64 operators to approve a plan");
+        return Err("a plan can require at most 64 approvals, which is the maximum number of operators");
     }
     match (needed, within) {
         (0, _) if action.controls.approvals == Approvals::NONE => Ok(()),
-        (0, _) => Err("approvals of which none is needed say nothing"),
-        (_, Millis::ZERO) => Err("approvals need some time"),
-        (_, _) if action.expiry < within.plus(parameters.activation_limit) => Err(
-            "expiry must be at least the time for approvals and activation_limit: agents refuse expired plans",
-        ),
+        (0, _) => Err("the approval settings have no effect because 0 approvals are required; remove them"),
+        (_, Millis::ZERO) => Err("the time allowed for approvals must be more than 0"),
+        (_, _) if action.expiry < within.plus(parameters.activation_limit) => {
+            Err("expiry must be at least the time allowed for approvals plus activation_limit, because \
+             agents refuse expired plans")
+        }
         (_, _) => Ok(()),
     }
 }
@@ -282,15 +294,15 @@ fn check_approvals(action: &Action, parameters: &Parameters) -> Result<(), &'sta
 fn check_condition(condition: &Condition) -> Result<(), &'static str> {
     match condition {
         Condition::Threshold { side: Side::Above, enter, leave, .. } if leave > enter => {
-            Err("leave must be at most enter, because the symptom is above")
+            Err("leave must be at most enter for an `above` threshold")
         }
         Condition::Threshold { side: Side::Below, enter, leave, .. } if leave < enter => {
-            Err("leave must be at least enter, because the symptom is below")
+            Err("leave must be at least enter for a `below` threshold")
         }
         Condition::Threshold { enter, leave, .. }
             if [enter, leave].iter().any(|bound| Measure::exactly(**bound, "").is_none()) =>
         {
-            Err("enter and leave must be numbers that a plan can carry: of at most 18 digits")
+            Err("enter and leave must have at most 18 digits to fit into a plan")
         }
         Condition::Absence { after_milli_intervals } | Condition::Inactivity { after_milli_intervals }
             if *after_milli_intervals < 1000 =>
@@ -301,13 +313,13 @@ fn check_condition(condition: &Condition) -> Result<(), &'static str> {
             Err("utilization must be more than 0 and at most 1")
         }
         Condition::Capacity(capacity) if capacity.drain == Millis::ZERO => {
-            Err("drain must be more than 0: no pool empties a queue at once")
+            Err("drain must be more than 0, because a queue cannot be emptied instantly")
         }
         Condition::Capacity(capacity)
             if [capacity.drain, capacity.lead, capacity.smooth, capacity.keep].iter().max()
                 > Some(&REMEMBERED) =>
         {
-            Err("drain, lead, smooth and keep are at most 1 hour")
+            Err("drain, lead, smooth and keep must each be at most 1 hour")
         }
         Condition::Threshold { .. }
         | Condition::Absence { .. }
@@ -326,22 +338,27 @@ fn check_condition(condition: &Condition) -> Result<(), &'static str> {
 pub fn check_detection(policy: &Policy) -> Result<(), &'static str> {
     let Condition::Detection { detection, hold } = &policy.condition else { return Ok(()) };
     if detection.is_of_one_value() && *hold > Millis::ZERO {
-        return Err("what is found in one value does not last: no hold time");
+        return Err("this detector fires on a single value, so it cannot have a hold time (`for`)");
     }
     let counts = policy.indicator.statistic == Statistic::Increase;
     match detection.as_ref() {
         Detection::BurnRate { objective, .. }
             if *objective <= Quantity::ZERO || *objective >= Quantity::ONE =>
         {
-            Err("an objective is a share above 0 and below 1, such as 0.999")
+            Err("the objective must be a fraction above 0 and below 1, such as 0.999")
         }
-        Detection::BurnRate { .. } if !counts => Err("errors are counted: the statistic must be increase"),
-        Detection::Stall { .. } if !counts => Err("completions are counted: the statistic must be increase"),
+        Detection::BurnRate { .. } if !counts => {
+            Err("a burn rate counts errors, so the statistic must be `increase`")
+        }
+        Detection::Stall { .. } if !counts => {
+            Err("a stall detector counts completions, so the statistic must be `increase`")
+        }
         Detection::Frozen if counts => {
-            Err("a steady increase is the same each time: what is `frozen` is a level; use `stalls_while`")
+            Err("`frozen` applies to gauges, because a steady counter always has the same increase; use \
+                 `stalls_while` for a counter")
         }
         Detection::Limit { within, .. } if *within == Millis::ZERO || *within > LONGEST_FORECAST => {
-            Err("a limit is reached within more than 0 and at most 30 days")
+            Err("the forecast period of a limit must be more than 0 and at most 30 days")
         }
         Detection::Novelty
         | Detection::Holt
@@ -354,7 +371,7 @@ pub fn check_detection(policy: &Policy) -> Result<(), &'static str> {
         | Detection::Frozen
         | Detection::Tuned { sensitivity: Sensitivity::Low | Sensitivity::High, .. } => Ok(()),
         Detection::Tuned { sensitivity: Sensitivity::Normal, .. } => {
-            Err("a normal sensitivity is not written")
+            Err("normal sensitivity is the default and must be omitted")
         }
     }
 }
@@ -373,13 +390,13 @@ fn check_rules(rules: Rules, policy: &Policy) -> Result<(), &'static str> {
         | Condition::Expression { .. } => false,
     };
     if (policy.for_each.is_some() || policy.over.is_some()) && !rules.policies_have_for_each_and_over() {
-        return Err("this cluster has rules 1, which know no `for_each` and no `over`");
+        return Err("`for_each` and `over` need rules 2, but this cluster uses rules 1");
     }
     if let Some(why) = policy.newer_setting(rules) {
         return Err(why);
     }
     if is_newer && !rules.has_tunable_detectors() {
-        return Err("this cluster has rules 1, which know no `outlier`, `frozen` or `sensitivity`");
+        return Err("`outlier`, `frozen` and `sensitivity` need rules 2, but this cluster uses rules 1");
     }
     Ok(())
 }
@@ -392,12 +409,12 @@ fn check_rules(rules: Rules, policy: &Policy) -> Result<(), &'static str> {
 pub fn check_capacity(policy: &Policy) -> Result<(), &'static str> {
     let is_model = matches!(policy.condition, Condition::Capacity(_));
     if is_model && policy.indicator.statistic != Statistic::Increase {
-        return Err("a capacity model counts arrivals: the statistic must be increase");
+        return Err("a capacity model counts arrivals, so the statistic must be `increase`");
     }
     match policy.action.as_ref().map(|action| action.change) {
         Some(Change::Scale) if !is_model => Err("scale needs a capacity model as its condition"),
         Some(Change::Scale) | None => Ok(()),
-        Some(_) if is_model => Err("only scale can follow from a capacity model"),
+        Some(_) if is_model => Err("the only action allowed with a capacity model is `scale`"),
         Some(_) => Ok(()),
     }
 }
@@ -409,13 +426,16 @@ fn check_conservation(policy: &Policy, parameters: &Parameters) -> Result<(), &'
     };
     let Indicator { selector: inflow, statistic, combine } = &policy.indicator;
     if (*statistic, *combine) != (Statistic::Increase, Combine::Sum) {
-        return Err("the indicator of a conservation check is the sum of increases");
+        return Err("the indicator of a conservation check must be the sum of increases");
     }
     if inflow.source.is_none() || [outflow, stock].iter().any(|part| part.source != inflow.source) {
-        return Err("a conservation check is over the series of one source");
+        return Err("all series of a conservation check must name the same source");
     }
     if policy.action.is_some() {
-        return Err("a conservation check has no action: it cannot say what is wrong");
+        return Err(
+            "a conservation check cannot have an action, because it does not identify the cause of a \
+             mismatch",
+        );
     }
     if *tolerance < Quantity::ZERO {
         return Err("tolerance must not be below zero");
@@ -431,19 +451,19 @@ fn check_controls(controls: &Controls, kind: &TargetKind) -> Result<(), &'static
     let Controls { max_step, plans_per_hour, changing_milli, up, down, .. } = controls;
     let moves_no_number = (max_step, up, down) == (&None, &Direction::OPEN, &Direction::OPEN);
     if changing_milli.is_some_and(|share| !(1..=1000).contains(&share)) {
-        return Err("changing_at_once is more than 0 and at most 1");
+        return Err("changing_at_once must be more than 0 and at most 1");
     }
     if *plans_per_hour == Some(0) || up.slots_per_hour == Some(0) || down.slots_per_hour == Some(0) {
-        return Err("a limit per hour is at least 1; leave it out for none, or pause the policy");
+        return Err("an hourly limit must be at least 1; omit it for no limit, or pause the policy");
     }
     if up.after_reversal > REMEMBERED || down.after_reversal > REMEMBERED {
-        return Err("a wait after the other direction is at most 1 hour");
+        return Err("the wait after a change in the opposite direction must be at most 1 hour");
     }
     match kind {
         TargetKind::Pool { max_step: largest, .. } | TargetKind::Number { max_step: largest, .. }
             if up.dead_band.max(down.dead_band) > max_step.unwrap_or(*largest) =>
         {
-            Err("dead_band must be at most the largest step: no plan could be made")
+            Err("dead_band must be at most the largest allowed step; otherwise no plan is possible")
         }
         TargetKind::Pool { .. } | TargetKind::Number { .. } if controls.max_step == Some(0) => {
             Err("the policy's max_step must be at least 1; pause both directions instead")
@@ -462,9 +482,7 @@ fn check_controls(controls: &Controls, kind: &TargetKind) -> Result<(), &'static
         | TargetKind::Tasks { .. }
         | TargetKind::Choice { .. }
         | TargetKind::Notice
-        | TargetKind::Removed => {
-            Err("max_step, up and down are of slots and numbers, and the target has none")
-        }
+        | TargetKind::Removed => Err("max_step, up and down apply only to pool and number targets"),
     }
 }
 
@@ -477,17 +495,18 @@ pub fn check_fallback(policy: &Policy) -> Result<(), &'static str> {
         return Ok(());
     };
     if fallback.after == Millis::ZERO {
-        return Err("a fallback needs a time above 0");
+        return Err("a fallback's `after` must be more than 0");
     }
     match (&policy.condition, fallback.change) {
         (Condition::Absence { .. } | Condition::Inactivity { .. }, _) => {
-            Err("a policy that finds silence has no fallback: missing input is what it acts on")
+            Err("a policy with `absent` or `inactive` cannot have a fallback, because it already acts on \
+                 missing input")
         }
         (_, Change::SetSlots(_) | Change::Pause | Change::Resume | Change::Choose(_)) => Ok(()),
         (
             _,
             Change::AddSlots(_) | Change::Retry | Change::Scale | Change::Notify | Change::ResumeManualPause,
-        ) => Err("a fallback says a state: set_slots, set, choose, pause or resume"),
+        ) => Err("a fallback must set an absolute state: use set_slots, set, choose, pause or resume"),
     }
 }
 
@@ -520,15 +539,15 @@ fn check_change(change: Change, on_stale: OnStale, kind: &TargetKind) -> Result<
             Change::SetSlots(value),
             TargetKind::Pool { min, max, .. } | TargetKind::Number { min, max, .. },
         ) if !(*min..=*max).contains(&value) => {
-            Err("what the policy sets lies outside the target's min and max")
+            Err("the value that the policy sets is outside the target's min and max")
         }
         (Change::Choose(choice), TargetKind::Choice { values, .. }) if !values.contains(&choice) => {
-            Err("what the policy chooses is not one of the target's values")
+            Err("the policy's choice is not one of the target's values")
         }
         (Change::Retry | Change::Notify, TargetKind::Tasks { .. } | TargetKind::Notice)
             if on_stale == OnStale::Rollback =>
         {
-            Err("a retry or a notice cannot be taken back, so on_stale must be hold")
+            Err("a retry or a notification cannot be rolled back, so on_stale must be hold")
         }
         (Change::AddSlots(_) | Change::SetSlots(_), TargetKind::Pool { .. } | TargetKind::Number { .. })
         | (Change::Scale, TargetKind::Pool { .. })
@@ -537,14 +556,14 @@ fn check_change(change: Change, on_stale: OnStale, kind: &TargetKind) -> Result<
         | (Change::Choose(_), TargetKind::Choice { .. })
         | (Change::Notify, TargetKind::Notice) => Ok(()),
         (Change::AddSlots(_) | Change::SetSlots(_), _) => {
-            Err("only a pool or a number is added to or set, and the target is neither")
+            Err("only a pool or number target can be added to or set")
         }
-        (Change::Scale, _) => Err("only a pool is scaled, and the target is none"),
+        (Change::Scale, _) => Err("only a pool target can be scaled"),
         (Change::Pause | Change::Resume | Change::ResumeManualPause, _) => {
-            Err("only a switch is paused or resumed, and the target is none")
+            Err("only a switch target can be paused or resumed")
         }
-        (Change::Retry, _) => Err("only tasks are retried, and the target has none"),
-        (Change::Choose(_), _) => Err("only a choice is chosen from, and the target is none"),
-        (Change::Notify, _) => Err("only a notice tells people, and the target is none"),
+        (Change::Retry, _) => Err("only a tasks target can be retried"),
+        (Change::Choose(_), _) => Err("`choose` requires a choice target"),
+        (Change::Notify, _) => Err("`notify` requires a notice target"),
     }
 }

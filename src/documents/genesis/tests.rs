@@ -111,16 +111,22 @@ fn every_broken_parameter_is_named() {
 fn every_broken_target_is_named() {
     let seen = |times| vec![good().policies[0].indicator.selector.clone(); times];
     let cases: [(&str, Break); 10] = [
-        ("target dag: only a pool and a number are seen", Box::new(move |g| g.targets[0].seen = seen(1))),
+        (
+            "target dag: only pool and number targets can list series",
+            Box::new(move |g| g.targets[0].seen = seen(1)),
+        ),
         ("target pool: at most 8 series", Box::new(move |g| g.targets[1].seen = seen(9))),
         (
-            "sorted by name, each once: dag stands after pool",
+            "sorted by name, without duplicates: dag comes after pool",
             Box::new(|g| {
                 g.rules = Rules::One;
                 g.targets.reverse();
             }),
         ),
-        ("sorted by name, each once: dag stands after dag", Box::new(|g| g.targets[1].id = id("dag"))),
+        (
+            "sorted by name, without duplicates: dag comes after dag",
+            Box::new(|g| g.targets[1].id = id("dag")),
+        ),
         (
             "target pool: min <= initial <= max",
             Box::new(|g| {
@@ -182,7 +188,7 @@ fn every_broken_policy_is_named() {
         ("expiry must be", Box::new(|g| action(g).expiry = LONGEST_EXPIRY.plus(Millis::new(1)))),
         ("verify_within must be", Box::new(|g| action(g).verify_within = Millis::ZERO)),
         (
-            "numbers that a plan can carry",
+            "at most 18 digits to fit into a plan",
             Box::new(|g| {
                 let too_long = Quantity::from_nanos(i128::MAX);
                 let (side, leave, hold) = (Side::Above, Quantity::ZERO, Millis::ZERO);
@@ -197,31 +203,31 @@ fn every_broken_policy_is_named() {
 fn every_change_that_does_not_fit_its_target_is_named() {
     let cases: [(&str, Break); 10] = [
         ("adding 0", Box::new(|g| action(g).change = Change::AddSlots(0))),
-        ("what the policy sets lies outside", Box::new(|g| action(g).change = Change::SetSlots(65))),
-        ("only a switch is paused", Box::new(|g| action(g).change = Change::Pause)),
-        ("only a pool or a number is added to", Box::new(|g| action(g).target = id("dag"))),
+        ("the value that the policy sets is outside", Box::new(|g| action(g).change = Change::SetSlots(65))),
+        ("only a switch target can be paused", Box::new(|g| action(g).change = Change::Pause)),
+        ("only a pool or number target can be added to", Box::new(|g| action(g).target = id("dag"))),
         ("the policy's max_step must be", Box::new(|g| action(g).controls.max_step = Some(0))),
         (
-            "max_step, up and down are of slots",
+            "max_step, up and down apply only to",
             Box::new(|g| {
                 (action(g).target, action(g).change) = (id("dag"), Change::Pause);
                 action(g).controls.down.way = Way::Paused;
             }),
         ),
         (
-            "max_step, up and down are of slots",
+            "max_step, up and down apply only to",
             Box::new(|g| {
                 (action(g).target, action(g).change) = (id("dag"), Change::Pause);
                 action(g).controls.max_step = Some(1);
             }),
         ),
-        ("only tasks are retried", Box::new(|g| action(g).change = Change::Retry)),
+        ("only a tasks target can be retried", Box::new(|g| action(g).change = Change::Retry)),
         (
-            "most must be from 1 to 100",
+            "`most` must be from 1 to 100",
             Box::new(|g| g.targets[0].kind = TargetKind::Tasks { most: 101, within: REMEMBERED }),
         ),
         (
-            "a retry or a notice cannot be taken back",
+            "a retry or a notification cannot be rolled back",
             Box::new(|g| {
                 g.targets[0].kind = TargetKind::Tasks { most: 1, within: REMEMBERED };
                 action(g).target = id("dag");
@@ -266,13 +272,13 @@ fn a_conservation_check_is_over_one_source_and_stands_last() {
     let mut first = with(check("a", 0, 10));
     first.policies.reverse();
     let broken = [
-        (with(check("b", 0, 10)), "over the series of one source"),
+        (with(check("b", 0, 10)), "must name the same source"),
         (with(check("a", -1, 10)), "tolerance must not be below zero"),
         (with(check("a", 0, 9)), "over must be 1 to 512 windows"),
         (with(check("a", 0, 5_121)), "over must be 1 to 512 windows"),
-        (with(acts), "has no action"),
+        (with(acts), "cannot have an action"),
         (with(of_levels), "the sum of increases"),
-        (first, "stand after all other policies"),
+        (first, "must come after all other policies"),
     ];
     for (genesis, why) in broken {
         let refused = genesis.check().expect_err(why).to_string();

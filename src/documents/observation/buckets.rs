@@ -65,13 +65,13 @@ const EXACT_MARK: i8 = i8::MAX;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BucketsError {
     /// The scale is out of range.
-    #[error("a scale is a number from -10 to 20")]
+    #[error("the histogram scale must be from -10 to 20")]
     Scale,
     /// An index is outside the range of `f64` or out of order, or there are too many buckets.
-    #[error("a bucket is out of range or out of order, or there are too many")]
+    #[error("a histogram bucket is out of range or out of order, or there are too many buckets")]
     Index,
     /// The bounds are not finite, not strictly increasing, or not one fewer than the counts.
-    #[error("the bounds do not rise, or do not fit the counts")]
+    #[error("histogram bounds must be finite, strictly increasing, and one fewer than the bucket counts")]
     Bounds,
 }
 
@@ -362,7 +362,10 @@ impl BorshDeserialize for Buckets {
         if read.scale == EXACT_MARK {
             (read.ranges, read.extremes, read.scale) = BorshDeserialize::deserialize_reader(reader)?;
             if !read.is_exact() {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "the exact form adds nothing"));
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    "the buckets use the exact encoding but have no explicit bounds or extremes",
+                ));
             }
         }
         (read.zero, read.negative, read.positive) = BorshDeserialize::deserialize_reader(reader)?;

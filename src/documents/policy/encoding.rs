@@ -28,7 +28,9 @@ fn read_front<T: BorshDeserialize + PartialEq, R: io::Read>(
     if (name.as_str(), next) == EXTENDED {
         let written = T::deserialize_reader(reader)?;
         if written == additions {
-            return Err(invalid("the extended form adds nothing"));
+            return Err(invalid(
+                "the extended encoding is used, but all extended fields have their default values",
+            ));
         }
         (additions, name) = (written, String::deserialize_reader(reader)?);
         begun.set_position(1);

@@ -157,14 +157,19 @@ impl Expression {
     pub fn check(&self) -> Result<(), ExpressionError> {
         let whole = |why| ExpressionError { at: self.steps.len().saturating_sub(1), why };
         if self.steps.len() > MAX_STEPS {
-            return Err(whole("an expression has at most 128 parts; let another policy find some of them"));
+            return Err(whole(
+                "an expression may have at most 128 parts; move some into another policy and refer to it \
+                 with `found()`",
+            ));
         }
         if self.names.len() > MAX_INPUTS {
-            return Err(whole("an expression reads at most 8 series"));
+            return Err(whole("an expression may read at most 8 series"));
         }
         for (place, name) in self.names.iter().enumerate() {
             if !is_name(name) || self.names[..place].contains(name) {
-                return Err(whole("a series' name in it has letters, digits and `_`, and stands once"));
+                return Err(whole(
+                    "series names in an expression must be unique and contain only letters, digits and `_`",
+                ));
             }
         }
         let mut operands: Vec<(usize, ValueType)> = Vec::new();
@@ -173,24 +178,28 @@ impl Expression {
             if let Step::Input(input) = step {
                 let input = usize::from(*input);
                 if input > first_reads || input >= self.names.len() {
-                    return Err(ExpressionError { at, why: "it reads a series that it has no name for" });
+                    return Err(ExpressionError {
+                        at,
+                        why: "the expression reads a series that is unnamed or out of order",
+                    });
                 }
                 first_reads = first_reads.max(input + 1);
             }
             let taken = operands.len().checked_sub(step.operands());
-            let taken = taken.ok_or(ExpressionError { at, why: "it has too few operands" })?;
+            let taken = taken.ok_or(ExpressionError { at, why: "an operator has too few operands" })?;
             let kind = self.kind(at, &operands[taken..])?;
             operands.truncate(taken);
             operands.push((at, kind));
         }
         match operands[..] {
-            [(_, ValueType::Condition)] if self.text().len() > MAX_TEXT_BYTES => {
-                Err(whole("an expression has at most 1000 characters; let another policy find a part of it"))
-            }
+            [(_, ValueType::Condition)] if self.text().len() > MAX_TEXT_BYTES => Err(whole(
+                "an expression may have at most 1000 characters; move a part into another policy and \
+                     refer to it with `found()`",
+            )),
             [(_, ValueType::Condition)] if first_reads == self.names.len() => self.check_constants(),
-            [(_, ValueType::Condition)] => Err(whole("a series is named and not read")),
+            [(_, ValueType::Condition)] => Err(whole("a series is declared but not used in the expression")),
             [(at, ValueType::Number)] => Err(ExpressionError { at, why: NOT_A_CONDITION }),
-            _ => Err(whole("it is not one expression")),
+            _ => Err(whole("the steps do not form exactly one expression")),
         }
     }
 
@@ -209,17 +218,15 @@ impl Expression {
         let nests = |same: &Step| operands.iter().any(|(operand, _)| is_same(&self.steps[*operand], same));
         match &self.steps[at] {
             Step::Number(number) if Measure::exactly(*number, "").is_none() => {
-                refused("a number has at most 18 digits")
+                refused("a number may have at most 18 digits")
             }
             Step::Number(_) | Step::Input(_) => Ok(ValueType::Number),
-            Step::Found(policy) if !is_policy(policy) => refused("this is not a policy's name"),
+            Step::Found(policy) if !is_policy(policy) => refused("this is not a valid policy name"),
             Step::Found(_) => Ok(ValueType::Condition),
-            Step::Min(0 | 1) | Step::Max(0 | 1) => {
-                refused("`min` and `max` choose among two numbers or more")
-            }
-            Step::All(0 | 1) | Step::Any(0 | 1) => refused("it joins fewer than two conditions"),
+            Step::Min(0 | 1) | Step::Max(0 | 1) => refused("`min` and `max` need at least two arguments"),
+            Step::All(0 | 1) | Step::Any(0 | 1) => refused("`&&` and `||` need at least two conditions"),
             Step::Negate if matches!(self.steps[operands[0].0], Step::Number(_)) => {
-                refused("a negative number is one step")
+                refused("a negative literal must be encoded as one step")
             }
             Step::Negate
             | Step::Absolute
@@ -231,7 +238,7 @@ impl Expression {
             | Step::Max(_) => all_are(ValueType::Number, operands).map(|()| ValueType::Number),
             Step::Compare(_) => all_are(ValueType::Number, operands).map(|()| ValueType::Condition),
             step @ (Step::All(_) | Step::Any(_)) if nests(step) => {
-                refused("conditions that are joined alike are one step")
+                refused("a chain of `&&` or of `||` must be encoded as one step")
             }
             Step::All(_) | Step::Any(_) | Step::Not => {
                 all_are(ValueType::Condition, operands).map(|()| ValueType::Condition)
@@ -253,9 +260,11 @@ impl Expression {
         let values = self.evaluate(&inputs, |_| Some(Truth::Some));
         for (at, (step, value)) in self.steps.iter().zip(&values).enumerate() {
             let why = match (step, value) {
-                (Step::Compare(_), Value::Condition(Truth::Every)) => "this holds whatever the series say",
+                (Step::Compare(_), Value::Condition(Truth::Every)) => {
+                    "this comparison is always true, whatever values the series have"
+                }
                 (Step::Compare(_), Value::Condition(Truth::None)) => {
-                    "this never holds, whatever the series say"
+                    "this comparison is never true, whatever values the series have"
                 }
                 // The divisor is the step just before.
                 (Step::Divide, _) if values[at - 1] == Value::Number(Range::exactly(Quantity::ZERO)) => {

@@ -75,11 +75,12 @@ impl ForEach {
         let is_pattern = |pattern: &String| TargetId::new(pattern.replace('*', "x")).is_ok();
         if !self.except.iter().chain([&self.target]).all(is_pattern) {
             return Err(
-                "`for_each` takes names of targets, where `*` stands for any text: 1 to 128 characters of a-z A-Z 0-9 . _ - / : *",
+                "a `for_each` pattern must be 1 to 128 characters of a-z A-Z 0-9 . _ - / : *, where \
+                 `*` matches any text",
             );
         }
         if self.excepted_patterns().count() > MAX_EXCEPTED_PATTERNS {
-            return Err("at most 16 exceptions may have a `*`; give the others by name");
+            return Err("at most 16 `except` entries may contain a `*`; list the other targets by name");
         }
         Ok(())
     }
@@ -167,7 +168,7 @@ impl Selector {
             let mut parts = text.split(PLACEHOLDER);
             let mut filled = parts.next().unwrap_or_default().to_owned();
             for part in parts {
-                let (key, rest) = part.split_once('}').ok_or("a placeholder lacks its `}`")?;
+                let (key, rest) = part.split_once('}').ok_or("a placeholder is missing its closing `}`")?;
                 let missing = || format!("the target has no label `{key}` to fill in");
                 filled.extend([value_of(key, id, labels).ok_or_else(missing)?, rest]);
             }

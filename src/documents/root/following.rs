@@ -66,7 +66,7 @@ impl Root {
         let committee = before.committee;
         let expected = committee.epoch().next();
         if self.v != 2 {
-            return Err(RootError::Body("a root that follows another has v 2".to_owned()));
+            return Err(RootError::Body("every root after the first must have `v` 2".to_owned()));
         }
         if self.epoch != expected {
             return Err(RootError::NotTheNextEpoch { got: self.epoch, expected });
@@ -76,11 +76,14 @@ impl Root {
             return Err(RootError::OtherPredecessor);
         }
         if self.rules.is_none() {
-            return Err(RootError::Body("a root that follows another has rules".to_owned()));
+            return Err(RootError::Body("every root after the first must set `rules`".to_owned()));
         }
         if let Some(replica) = self.replicas.iter().find(|it| !it.address.as_deref().is_some_and(is_address))
         {
-            return Err(RootError::Body(format!("replica {} has no address HOST:PORT", replica.keyid)));
+            return Err(RootError::Body(format!(
+                "replica {} needs an address of the form HOST:PORT",
+                replica.keyid
+            )));
         }
         self.appointed()
     }
@@ -116,7 +119,7 @@ impl VerifiedRoot {
             return Self::first(envelope_bytes);
         }
         if root.v != 2 {
-            return Err(RootError::Body("a root that follows another has v 2".to_owned()));
+            return Err(RootError::Body("every root after the first must have `v` 2".to_owned()));
         }
         let (committee, operators) = root.appointed()?;
         // Departing owners also signed this root, but it does not list their keys. Ignore their signatures.
@@ -141,7 +144,7 @@ impl VerifiedRoot {
         let replicas = before.committee.iter().map(|(_, key)| key);
         let all = before.operators.owner_keys().chain(operators.owner_keys()).chain(replicas);
         let signers: BTreeSet<KeyId> = envelope.verify(ROOT_TYPE, all, 1)?.signers.into_iter().collect();
-        for (whose, operators) in [("the present", before.operators), ("the next root's", &operators)] {
+        for (whose, operators) in [("the current", before.operators), ("the next root's", &operators)] {
             let (got, needed) =
                 (signers.iter().filter(|key| operators.is_owner(**key)).count(), operators.owners_needed());
             if got < needed {

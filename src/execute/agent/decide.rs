@@ -41,7 +41,7 @@ pub enum HeadRefusal {
     NotCertified(#[from] CertificateError),
     /// AGENT-10: the head is not from the newest known epoch. Honest replicas that are behind or ahead also
     /// cause this.
-    #[error("head: it is of epoch {got}, and the newest root that this agent knows is of epoch {newest}")]
+    #[error("head: it is from epoch {got}, but this agent's newest root is for epoch {newest}")]
     OtherEpoch {
         /// The head's epoch.
         got: Epoch,
@@ -49,7 +49,7 @@ pub enum HeadRefusal {
         newest: Epoch,
     },
     /// AGENT-1: the head is for a different shard.
-    #[error("head: it is of shard {got}, not {expected}")]
+    #[error("head: it is for shard {got}, not {expected}")]
     OtherShard {
         /// The head's shard.
         got: Shard,
@@ -61,7 +61,7 @@ pub enum HeadRefusal {
     NotNamed(TargetId),
     /// AGENT-2: a newer head was already admitted. Any lagging replica causes this, so it does not indicate
     /// an attack.
-    #[error("head: number {got} is below {newest}, which was admitted before")]
+    #[error("head: number {got} is lower than {newest}, which the agent has already accepted")]
     GoneBack {
         /// The head's number.
         got: HeadNumber,
@@ -359,22 +359,23 @@ impl fmt::Display for Idle {
                 );
             }
             Self::Stopped => "stopped: the quorum contradicted itself",
-            Self::Unsettled => "the last change is not settled: the target cannot be read",
+            Self::Unsettled => "the result of the last change is unknown: the target cannot be read",
             Self::NoHead => "no head yet",
             Self::Stale => "heads are stale: applying nothing new",
-            Self::StaleOnHold => "heads are stale and the newest one holds the target: leaving it as it is",
+            Self::StaleOnHold => "heads are stale and the newest one has the target on hold: leaving it unchanged",
             Self::RootExpired => "the root has expired: applying nothing new",
             Self::NoPlan => "the target has no plan",
             Self::Removed => "the target was removed from the cluster: leaving it as it is",
             Self::UpToDate => "up to date",
             Self::Unapproved => "the plan is not approved: applying nothing new",
             Self::Hold => "on hold: applying nothing new",
-            Self::Revoked => "the plan is withdrawn: applying nothing",
+            Self::Revoked => "the plan is revoked: applying nothing",
             Self::PlanLost => {
-                "the replicas have lost the newest plan that this agent took up: leaving the target as it is until a newer one comes"
+                "the replicas have lost the newest plan that this agent accepted: leaving the target \
+                 unchanged until a newer plan arrives"
             }
-            Self::TooEarly => "the plan's time has not come",
-            Self::ExpiredSince => "the plan was taken back and has expired since",
+            Self::TooEarly => "the plan's start time has not been reached",
+            Self::ExpiredSince => "the plan was rolled back and has since expired",
         })
     }
 }
@@ -383,7 +384,7 @@ impl fmt::Display for Idle {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DocumentRefusal {
     /// AGENT-5: the head names a plan that is older than the newest accepted plan.
-    #[error("head: it names plan {got} after plan {newest} was taken up")]
+    #[error("head: it names plan {got}, but the agent has already accepted plan {newest}")]
     SequenceGoneBack {
         /// The sequence number in the head.
         got: CycleNumber,
@@ -394,7 +395,7 @@ pub enum DocumentRefusal {
     #[error("plan: {0}")]
     NotCertified(#[from] CertificateError),
     /// AGENT-7: the plan is not the one that the head names.
-    #[error("plan: its digest is {got}, the head names {expected}")]
+    #[error("plan: its digest is {got}, but the head names {expected}")]
     OtherPlan {
         /// The plan's digest.
         got: Digest,
@@ -592,9 +593,9 @@ fn own_fields(plan: &Plan, entry: &HeadEntry) -> Result<(), &'static str> {
 /// Checks that the plan's times are in order. The error names the pair that is not.
 pub(crate) fn times_in_order(plan: &Plan) -> Result<(), &'static str> {
     if plan.not_before < plan.issued_at {
-        Err("it may be applied before it was issued")
+        Err("its start time is before its issue time")
     } else if plan.expires_at < plan.not_before {
-        Err("it expires before it may be applied")
+        Err("it expires before its start time")
     } else {
         Ok(())
     }

@@ -485,7 +485,7 @@ impl AgentState {
         self.refused_documents = 0;
         self.mark_plan(plan, progress);
         self.outbox.push(signed(receipt.to_bytes(), key));
-        self.outbox.last().expect("one was just put in")
+        self.outbox.last().expect("a receipt was just added")
     }
 
     /// Re-signs with `key` all pending receipts that another key signed. Returns whether there were any.

@@ -69,10 +69,10 @@ fn rust(documents: &Documents) -> Result<(), DocumentsRefusal> {
 
 /// Runs `examples/verify.py`, and returns its exit code and standard error.
 fn python(documents: &Documents) -> (Option<i32>, String) {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let file = |name: &str, bytes: &[u8]| {
         let path = folder.path().join(name);
-        fs::write(&path, bytes).expect("the folder is writable");
+        fs::write(&path, bytes).expect("the directory is writable");
         path
     };
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/verify.py");
@@ -94,9 +94,9 @@ fn python(documents: &Documents) -> (Option<i32>, String) {
 
 fn assert_refused(cases: Vec<(&str, Documents)>) {
     for (what, documents) in cases {
-        assert!(rust(&documents).is_err(), "{what}: accepted here");
+        assert!(rust(&documents).is_err(), "{what}: the Rust verifier accepted it");
         let (code, complaint) = python(&documents);
-        assert_eq!(code, Some(4), "{what}: the example says {complaint}");
+        assert_eq!(code, Some(4), "{what}: verify.py printed {complaint}");
         assert!(complaint.starts_with("refused: "), "{what}: {complaint}");
     }
 }
@@ -114,7 +114,7 @@ fn documents_that_belong_together_pass_in_both() {
     };
     let held = Documents { head: Some(sealed_head(&head(7, Mode::Hold))), ..good() };
     for (what, documents) in [
-        ("as made", good()),
+        ("unmodified", good()),
         ("without a head", Documents { head: None, ..good() }),
         ("all replicas signed", with_plan(plan().to_bytes(), &replica_keys())),
         ("on hold", held),
@@ -140,7 +140,7 @@ fn what_too_few_or_the_wrong_keys_signed_is_refused_in_both() {
         ("no signatures", by(&[])),
         ("a stranger's signature", by(&stranger)),
         ("owners' signatures", by(&owner_keys())),
-        ("a head of two", Documents { head: Some(few), ..good() }),
+        ("a head with two signatures", Documents { head: Some(few), ..good() }),
         ("a root of two owners", unsigned_root),
         ("a root that replicas signed", replicas_root),
         ("a head as a plan", Documents { plan: sealed_head(&head(7, Mode::Act)), ..good() }),
@@ -168,7 +168,7 @@ fn second_encodings_of_envelopes_are_refused_in_both() {
         ("capitals in a keyid", envelope_text(&keyid, &keyid.to_uppercase())),
         ("a line break in base64", envelope_text(padded, &format!("{}\\n{}", &padded[..4], &padded[4..]))),
         ("more padding", envelope_text(padded, &format!("{padded}===="))),
-        ("something behind", Documents { plan: format!("{text} x").into_bytes(), ..good() }),
+        ("trailing data", Documents { plan: format!("{text} x").into_bytes(), ..good() }),
         ("too large", Documents { plan: [text.as_bytes(), &[b' '; 130_000]].concat(), ..good() }),
         ("empty", Documents { plan: Vec::new(), ..good() }),
     ]);
@@ -193,7 +193,7 @@ fn lax_bodies_are_refused_in_both_though_a_quorum_signed_them() {
         ("a boolean version", plan_text("\"v\":1", "\"v\":true")),
         ("another version", plan_text("\"v\":1", "\"v\":2")),
         (
-            "a state with more",
+            "a state with an extra field",
             plan_text("{\"kind\":\"slots\",\"slots\":6}", "{\"kind\":\"slots\",\"slots\":6,\"x\":1}"),
         ),
         (
@@ -224,17 +224,17 @@ fn documents_that_contradict_each_other_are_refused_in_both() {
     assert_refused(vec![
         ("another cluster", uncertified(Plan { cluster: Digest::ZERO, ..plan() })),
         ("another epoch", uncertified(Plan { epoch: Epoch::new(2), ..plan() })),
-        ("before its issue", of(Plan { not_before: UnixMillis::ZERO, ..plan() })),
-        ("over before it begins", of(Plan { expires_at: UnixMillis::ZERO, ..plan() })),
-        ("above the most", of(bounded(1, 5, 4))),
-        ("below the least", of(bounded(7, 12, 4))),
+        ("starts before it is issued", of(Plan { not_before: UnixMillis::ZERO, ..plan() })),
+        ("expires before it starts", of(Plan { expires_at: UnixMillis::ZERO, ..plan() })),
+        ("above the maximum", of(bounded(1, 5, 4))),
+        ("below the minimum", of(bounded(7, 12, 4))),
         ("too large a step", of(bounded(1, 12, 2))),
-        ("a rollback outside", of(Plan { rollback: DesiredState::Slots { slots: 13 }, ..plan() })),
+        ("a rollback outside the limits", of(Plan { rollback: DesiredState::Slots { slots: 13 }, ..plan() })),
         ("states of two kinds", of(Plan { desired: DesiredState::Paused {}, ..plan() })),
         ("slots under a switch", of(Plan { limits: Limits::Switch {}, ..plan() })),
         ("a head of another plan", headed(head_of(7, Mode::Act, &bounded(1, 12, 5)))),
         ("a head of another target", headed(head_of(7, Mode::Act, &Plan { target: other, ..plan() }))),
-        ("a head without lines", headed(Head { targets: Vec::new(), ..head(7, Mode::Act) })),
+        ("a head without entries", headed(Head { targets: Vec::new(), ..head(7, Mode::Act) })),
         ("a head that names it twice", headed(Head { targets: twice, ..head(7, Mode::Act) })),
         ("a head of another cluster", headed(Head { cluster: Digest::ZERO, ..head(7, Mode::Act) })),
     ]);
@@ -249,7 +249,7 @@ fn roots_that_contradict_themselves_are_refused_in_both() {
         ("too high a threshold", changed_root(|root| root.owner_threshold = 5)),
         ("a name twice", changed_root(|root| root.owners[1].name = root.owners[0].name.clone())),
         ("a key twice", changed_root(|root| root.replicas[1] = root.replicas[0].clone())),
-        ("a replica of nobody", changed_root(|root| root.replicas[0].owner = "x".to_owned())),
+        ("a replica with an unknown owner", changed_root(|root| root.replicas[0].owner = "x".to_owned())),
         ("a wrong keyid", changed_root(|root| root.replicas[0].keyid = Digest::of(b"x"))),
         ("no replicas", changed_root(|root| root.replicas.clear())),
     ];
@@ -258,7 +258,9 @@ fn roots_that_contradict_themselves_are_refused_in_both() {
     two[0] = 2;
     let mut prime = [0xff; 32];
     (prime[0], prime[31]) = (0xed, 0x7f);
-    for (what, key) in [("a key of small order", [0; 32]), ("no point", two), ("a second encoding", prime)] {
+    for (what, key) in
+        [("a key of small order", [0; 32]), ("not a curve point", two), ("a non-canonical encoding", prime)]
+    {
         cases.push((
             what,
             changed_root(|root| {

@@ -81,7 +81,7 @@ impl ReplicaSummary {
             if respond || !response.needs_consent() {
                 response.to_string()
             } else {
-                format!("{response} (only shown)")
+                format!("{response} (not enforced)")
             }
         }))
     }
@@ -120,7 +120,7 @@ impl fmt::Display for Standby {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "the root of epoch {} stands by until the threat level recommends {}",
+            "the root for epoch {} is on standby until the threat level recommends {}",
             self.epoch,
             self.protocol.name()
         )
@@ -182,7 +182,7 @@ pub struct VerifiedCase {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CaseError {
     /// The input is too large or is not a DSSE envelope.
-    #[error("it is not the envelope of a case, of at most {MAX_CASE_BYTES} bytes")]
+    #[error("the input is not a case envelope, or is larger than {MAX_CASE_BYTES} bytes")]
     NoEnvelope,
     /// The envelope has the wrong payload type or invalid signatures.
     #[error(transparent)]
@@ -191,7 +191,9 @@ pub enum CaseError {
     #[error("the body is malformed: {0}")]
     Body(String),
     /// The case belongs to a different cluster or epoch.
-    #[error("it is of epoch {epoch} of cluster {cluster}: verify it against the root of that epoch")]
+    #[error(
+        "the case belongs to epoch {epoch} of cluster {cluster}: verify it against the root of that epoch"
+    )]
     Elsewhere {
         /// The cluster named in the case.
         cluster: Digest,
@@ -199,7 +201,7 @@ pub enum CaseError {
         epoch: Epoch,
     },
     /// One of the proofs in the case is invalid.
-    #[error("a proof in it: {0}")]
+    #[error("the case contains an invalid proof: {0}")]
     Proof(#[from] EvidenceError),
 }
 
@@ -241,7 +243,7 @@ impl VerifiedCase {
             from_strict_json(&signed.body).map_err(|error| CaseError::Body(error.to_string()))?;
         let Case { v, cluster, epoch, .. } = case;
         if v != 1 {
-            return Err(CaseError::Body(format!("version {v} is not known")));
+            return Err(CaseError::Body(format!("version {v} is not supported")));
         }
         if (cluster, epoch) != (committee.cluster(), committee.epoch()) {
             return Err(CaseError::Elsewhere { cluster, epoch });

@@ -78,14 +78,15 @@ impl Drill {
         if !(1..=size.faults()).contains(&self.replicas.len()) {
             let (bears, named) = (size.faults(), self.replicas.len());
             return Err(format!(
-                "it names {named} replicas; a drill needs one, and this committee bears {bears}"
+                "the drill names {named} replicas; it needs at least one, and this committee tolerates \
+                 at most {bears} faulty"
             ));
         }
         if !(Millis::from_secs(1)..=LONGEST_DRILL).contains(&self.lasts_ms) {
-            return Err(format!("a drill lasts 1s to {}", span_text(LONGEST_DRILL)));
+            return Err(format!("the drill duration must be between 1s and {}", span_text(LONGEST_DRILL)));
         }
         if delay.is_some_and(|delay| delay == Millis::ZERO || delay > LONGEST_DELAY) {
-            return Err(format!("a delay is 1ms to {}", span_text(LONGEST_DELAY)));
+            return Err(format!("the delay must be between 1ms and {}", span_text(LONGEST_DELAY)));
         }
         Ok(())
     }
@@ -133,9 +134,9 @@ pub enum DrillEnd {
 impl fmt::Display for DrillEnd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Completed => f.write_str("its time was over"),
-            Self::Aborted { operator } => write!(f, "{operator} ended it"),
-            Self::Failure { replica } => write!(f, "{replica} failed meanwhile"),
+            Self::Completed => f.write_str("completed"),
+            Self::Aborted { operator } => write!(f, "aborted by {operator}"),
+            Self::Failure { replica } => write!(f, "aborted because {replica} had a real failure"),
             Self::EpochEnded => f.write_str("the epoch ended"),
         }
     }

@@ -125,19 +125,27 @@ impl fmt::Display for Fact {
             }
             Self::Standing { replica, standing } => write!(f, "{replica} has a standing of {standing}"),
             Self::ResponseBegan { replica, response, in_force, reasons } => {
-                let only = if *in_force { "" } else { " (only shown: respond is off)" };
-                write!(f, "response to {replica}: {response}{only}, for {}", reasons.join(", "))
+                let only = if *in_force { "" } else { " (not enforced: respond is off)" };
+                write!(
+                    f,
+                    "response to {replica} started: {response}{only}, because of {}",
+                    reasons.join(", ")
+                )
             }
             Self::ResponseEnded { replica, response } => {
-                write!(f, "response to {replica} is over: {response}")
+                write!(f, "response to {replica} ended: {response}")
             }
-            Self::Link { replica, peer, heard: true } => write!(f, "{replica} hears {peer} again"),
-            Self::Link { replica, peer, heard: false } => write!(f, "{replica} does not hear {peer}"),
+            Self::Link { replica, peer, heard: true } => {
+                write!(f, "{replica} receives messages from {peer} again")
+            }
+            Self::Link { replica, peer, heard: false } => {
+                write!(f, "{replica} receives no messages from {peer}")
+            }
             Self::Threat { change } => change.fmt(f),
-            Self::Settings { settings } => write!(f, "settings in force: {settings}"),
+            Self::Settings { settings } => write!(f, "conduct settings changed: {settings}"),
             Self::Standby { root } => root.fmt(f),
-            Self::DrillBegan { drill } => write!(f, "a drill begins: {drill}"),
-            Self::DrillEnded { end } => write!(f, "the drill is over: {end}"),
+            Self::DrillBegan { drill } => write!(f, "drill started: {drill}"),
+            Self::DrillEnded { end } => write!(f, "drill ended: {end}"),
         }
     }
 }

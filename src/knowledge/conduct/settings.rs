@@ -71,13 +71,26 @@ impl ConductSettings {
         let (least, most) = (size.one_honest(), size.replicas() - 1);
         if self.witnesses != 0 && !(least..=most).contains(&usize::from(self.witnesses)) {
             return Err(format!(
-                "a pattern needs {least} to {most} witnesses in this committee, so that one is honest"
+                "witnesses must be between {least} and {most} in this committee, so that at least one \
+                 is honest"
             ));
         }
         let spans: [(Millis, RangeInclusive<Millis>, &str); 3] = [
-            (self.quarantine_ms, MINUTE..=Self::LONGEST_QUARANTINE, "a quarantine lasts 1m to 30d"),
-            (self.retention_ms, HOUR..=DAY.times(3_650), "evidence is kept for 1h to 3650d"),
-            (self.switch_pause_ms, Millis::from_secs(10)..=DAY.times(365), "switches are 10s to 365d apart"),
+            (
+                self.quarantine_ms,
+                MINUTE..=Self::LONGEST_QUARANTINE,
+                "the quarantine duration must be between 1m and 30d",
+            ),
+            (
+                self.retention_ms,
+                HOUR..=DAY.times(3_650),
+                "the evidence retention must be between 1h and 3650d",
+            ),
+            (
+                self.switch_pause_ms,
+                Millis::from_secs(10)..=DAY.times(365),
+                "the time between protocol switches must be between 10s and 365d",
+            ),
         ];
         let broken = spans.into_iter().find(|(span, bounds, _)| !bounds.contains(span));
         broken.map_or(Ok(()), |(.., why)| Err(why.to_owned()))

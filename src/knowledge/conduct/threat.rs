@@ -90,8 +90,8 @@ impl std::fmt::Display for ThreatChange {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "threat level {}", self.level)?;
         match self.switch {
-            Some((epoch, protocol)) => write!(f, ": epoch {epoch} begins and agrees by {}", protocol.name()),
-            None if self.reasons.is_empty() => f.write_str(": nobody is suspect"),
+            Some((epoch, protocol)) => write!(f, ": epoch {epoch} starts with protocol {}", protocol.name()),
+            None if self.reasons.is_empty() => f.write_str(": no replica is suspect"),
             None => write!(f, ": {}", self.reasons.join("; ")),
         }
     }

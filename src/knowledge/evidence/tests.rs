@@ -96,7 +96,7 @@ fn two_statements_for_one_slot_prove_an_offence() {
     ];
     for (one, other, kind, slot) in cases {
         assert_eq!(judged(other.clone(), one.clone()), Ok((kind, slot.clone())));
-        assert_eq!(judged(one, other), Ok((kind, slot)), "in whatever order they were seen");
+        assert_eq!(judged(one, other), Ok((kind, slot)), "the order of the statements must not matter");
     }
 }
 
@@ -174,7 +174,7 @@ fn what_others_signed_or_what_belongs_elsewhere_is_refused() {
 #[test]
 fn the_order_of_the_statements_is_one() {
     let Evidence::Contradiction { offender, statements: [first, second] } = double_report(1) else {
-        panic!("two statements contradict each other")
+        panic!("expected a contradiction between two statements")
     };
     let turned = Evidence::Contradiction { offender, statements: [second, first] };
     assert_eq!(VerifiedEvidence::verify(turned, &committee()), Err(EvidenceError::OutOfOrder));
@@ -243,7 +243,11 @@ fn the_genesis_of_a_later_epoch_is_a_sound_certificate() {
     let (genesis, other) = (Digest::of_value(&(epoch, origin)), Digest::of_value(&epoch));
     let begun = later.clone().beginning_at(origin);
     assert_eq!((looked_at(&begun, genesis), looked_at(&begun, other)), (Ok(true), Ok(false)));
-    assert_eq!(looked_at(&later, genesis), Ok(true), "without its beginning nobody is accused");
+    assert_eq!(
+        looked_at(&later, genesis),
+        Ok(true),
+        "any genesis block is accepted if the epoch's origin is unknown"
+    );
 }
 
 #[test]
@@ -260,7 +264,7 @@ fn a_certificate_that_stands_twice_in_a_proposal_is_looked_at_once() {
     assert_eq!(
         looked_at(Some((3_u64, timeouts, justify.clone()))),
         Ok(None),
-        "it proves a later certificate"
+        "the highest certificate must be from an earlier view than the timeout certificate"
     );
 }
 
@@ -284,6 +288,6 @@ fn a_document_reads_back_and_refuses_every_other_claim() {
         assert!(text.contains(from), "{from} is not in {text}");
         let changed = text.replacen(from, to, 1);
         let refused = VerifiedEvidence::from_json(changed.as_bytes(), &committee());
-        assert!(refused.is_err(), "{to} was taken: {changed}");
+        assert!(refused.is_err(), "{to} was accepted: {changed}");
     }
 }

@@ -563,7 +563,7 @@ fn later_stop(target: &Target, by: KeyId, operators: &Operators) -> OperatorRefu
 
 fn nothing_to_lift(permit: &Permit, operator: &Operator, target: &Target) -> OperatorRefusal {
     if permit.is_stopped() {
-        let also = "; an operator of the owner, or who stopped it, may resume it";
+        let also = "; only an operator of that owner, or the operator who stopped it, may resume it";
         not_permitted(operator, target, also)
     } else {
         OperatorRefusal::NotStopped(target.id.clone())

@@ -198,7 +198,7 @@ pub(super) fn wanted(change: &Asked<'_>, parties: Parties<'_>) -> Result<Wanted,
     if let Some(change) = times {
         changed.parameters = wanted_times(change, genesis)?;
     }
-    let missing = || OperatorRefusal::BadPolicies("one is kept that is not in force".to_owned());
+    let missing = || OperatorRefusal::BadPolicies("a policy to keep is not a current policy".to_owned());
     let policies = list.policies(&genesis.declared()).ok_or_else(missing)?;
     let checked =
         changed.with_policies(&policies).and_then(|changed| changed.check_policies().map(|()| changed));
@@ -248,10 +248,10 @@ fn wanted_targets(change: &TargetChange, parties: Parties<'_>) -> Result<Vec<Tar
     for target in targets.iter().filter(is_new) {
         let refused = |why: &str| Err(OperatorRefusal::BadTargets(format!("target {}: {why}", target.id)));
         if !operators.iter().any(|(_, operator)| operator.owner == target.owner) {
-            return refused("no operator acts for its owner, so nobody could resume it");
+            return refused("no operator acts for its owner, so it could never be resumed");
         }
         if operators.has_role(&target.agent) || committee.place_of(&target.agent).is_some() {
-            return refused("its agent has the key of a replica, an owner or an operator; give it its own");
+            return refused("its agent uses a replica, owner or operator key; give it a separate key");
         }
     }
     let changed = Genesis::new(genesis.rules, genesis.parameters, targets, Vec::new());
@@ -295,7 +295,7 @@ fn wanted_times(change: &TimesChange, genesis: &Genesis) -> Result<Parameters, O
         return Err(OperatorRefusal::NothingChanges);
     }
     if !change.is_possible(&genesis.parameters) {
-        let why = "the windows' length, the limit of series and the checkpoints' interval stay as they are";
+        let why = "window, series_limit and checkpoint_interval can be changed only by a new root";
         return Err(OperatorRefusal::BadTimes(why.to_owned()));
     }
     change.after.check().map_err(|error| OperatorRefusal::BadTimes(error.to_string()))?;

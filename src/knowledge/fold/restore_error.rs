@@ -10,10 +10,10 @@ pub enum RestoreError {
     #[error("the snapshot is malformed: {0}")]
     Malformed(String),
     /// The snapshot belongs to a different cluster, genesis or committee, or has a different format version.
-    #[error("the snapshot is of another cluster, epoch, genesis or form")]
+    #[error("the snapshot has a different cluster, epoch, genesis or format version")]
     Foreign,
     /// The parts of the snapshot are inconsistent with each other.
-    #[error("the snapshot contradicts itself: {0}")]
+    #[error("the snapshot is inconsistent: {0}")]
     Unsound(&'static str),
     /// The snapshot's policies are invalid.
     #[error(transparent)]

@@ -74,7 +74,7 @@ impl Selections {
         {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                "its selections are not those of its policies",
+                "its series selections do not match its policies",
             ));
         }
         (self.earlier, self.ages) = (earlier, ages);

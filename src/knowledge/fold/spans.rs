@@ -185,7 +185,7 @@ mod tests {
                 let counts = counts(side, span as u64, events.iter().copied().map(value));
                 for (now, count) in counts.into_iter().enumerate().skip(span) {
                     let exact = |windows| Quantity::from_i64(events[..=now].iter().rev().take(windows).sum());
-                    let Merged::Value(count) = count else { panic!("the whole span was seen") };
+                    let Merged::Value(count) = count else { panic!("the count must be known") };
                     prop_assert!((exact(fewest)..=exact(most)).contains(&count.median));
                 }
             }

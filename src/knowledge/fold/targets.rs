@@ -130,10 +130,12 @@ impl Targets {
             BorshDeserialize::deserialize_reader(reader).map_err(malformed)?;
         let shards = genesis.targets.len().div_ceil(SHARD_TARGETS);
         if records.len() != genesis.targets.len() || envelopes.len() != records.len() {
-            return Err(RestoreError::Unsound("it does not have a line for each target"));
+            return Err(RestoreError::Unsound("it does not have exactly one record per target"));
         }
         if numbers.len() != shards || !log.is_sound() {
-            return Err(RestoreError::Unsound("it does not have a head's number for each shard, or no log"));
+            return Err(RestoreError::Unsound(
+                "it does not have one head number per shard, or its plan log is invalid",
+            ));
         }
         for ((record, envelope), target) in records.iter_mut().zip(envelopes).zip(&genesis.targets) {
             record.newest = match envelope {
@@ -145,7 +147,9 @@ impl Targets {
                 None => None,
             };
             if !record.fits(target, genesis) {
-                return Err(RestoreError::Unsound("a target's plans are not its newest, or too many"));
+                return Err(RestoreError::Unsound(
+                    "a target's record does not match its newest plan, or has too many plans",
+                ));
             }
         }
         let rosters = vec![OnceLock::new(); shards];
@@ -380,7 +384,7 @@ impl Targets {
     ) -> Result<(), ReceiptRefusal> {
         let record = self.records.get(place).ok_or(ReceiptRefusal::UnknownTarget)?;
         if !target.kind.can_be(receipt.after) {
-            let why = "the state after is not one of the target's kind".to_owned();
+            let why = "the receipt's `after` state is not valid for this kind of target".to_owned();
             return Err(ReceiptRefusal::NotVerified(why)); // FOLD-A1
         }
         if !record.answerable.contains(&(receipt.seq, receipt.plan)) {

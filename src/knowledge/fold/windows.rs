@@ -216,12 +216,12 @@ impl BorshDeserialize for OpenWindows {
         let (next, bodies, headers): (_, BTreeMap<Digest, Arc<WindowSummary>>, Vec<ReportHeader>) =
             BorshDeserialize::deserialize_reader(reader)?;
         if bodies.iter().any(|(digest, body)| *digest != Digest::of_value(body)) {
-            return Err(refused("a report's body is not the one that its digest names"));
+            return Err(refused("a report's body does not match its digest"));
         }
         let mut reported: BTreeMap<WindowIndex, Reports> = BTreeMap::new();
         for header in headers {
             let summary =
-                bodies.get(&header.body).cloned().ok_or_else(|| refused("a report lacks its body"))?;
+                bodies.get(&header.body).cloned().ok_or_else(|| refused("a report's body is missing"))?;
             let reports = reported.entry(header.window).or_default();
             reports.insert(header.replica, HeldReport { header, summary });
         }

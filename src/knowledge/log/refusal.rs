@@ -98,10 +98,10 @@ pub enum OperatorRefusal {
     #[error("{0}")]
     NotVerified(String),
     /// Agreed time has passed the request's expiry time.
-    #[error("it expired at {}; sign it again if it is still meant", Utc(*.0))]
+    #[error("the request expired at {}; sign it again if you still want it", Utc(*.0))]
     Expired(UnixMillis),
     /// The same request was already committed.
-    #[error("this very request was ordered before{}", if *took_effect { ", and took effect" } else { ", and was refused" })]
+    #[error("the same request was already committed{}", if *took_effect { ", and took effect" } else { ", and was refused" })]
     Duplicate {
         /// Whether the earlier request took effect.
         took_effect: bool,
@@ -110,8 +110,8 @@ pub enum OperatorRefusal {
     /// this refusal by matching `its counter ` and ` is not above ` in the message, so those words must not
     /// change.
     #[error(
-        "its counter {got} is not above {last}, the newest of this operator's key: it is an old request; if it \
-         is still meant, sign it anew with a larger counter (--counter)"
+        "its counter {got} is not above {last}, the last counter used by this operator's key, so the \
+         request is outdated; if you still want it, sign it again with a larger counter (--counter)"
     )]
     OldCounter {
         /// The request's counter.
@@ -121,8 +121,8 @@ pub enum OperatorRefusal {
     },
     /// The request's counter is so large that too few values would remain for later requests.
     #[error(
-        "its counter {got} is above {most}, the largest that may follow the newest of this operator's key: sign it with a \
-         smaller one (--counter)"
+        "its counter {got} is above {most}, the largest allowed after the last counter of this \
+         operator's key: sign the request with a smaller counter (--counter)"
     )]
     CounterAhead {
         /// The request's counter.
@@ -138,8 +138,8 @@ pub enum OperatorRefusal {
     NotStopped(TargetId),
     /// The target was stopped again after the stops that the resume request lists.
     #[error(
-        "target {target} was stopped by {operator} after the stops that this resume names; check again who \
-         stopped it"
+        "target {target} was stopped by {operator} after the stops that this resume request lists; \
+         review the current stops and try again"
     )]
     StoppedLater {
         /// The stopped target.
@@ -165,19 +165,22 @@ pub enum OperatorRefusal {
         also: &'static str,
     },
     /// The agent's key is not a valid public key.
-    #[error("the agent's key: {0}")]
+    #[error("the agent's key is invalid: {0}")]
     BadKey(KeyError),
     /// The agent's key is already used by a replica, an operator or an owner.
-    #[error("the agent's key belongs to a replica, an operator or an owner; give the agent its own")]
+    #[error(
+        "the agent's key belongs to a replica, an operator or an owner; generate a separate key for the \
+         agent"
+    )]
     KeyTaken,
     /// The key is already bound to the target.
-    #[error("the key with keyid {0} is bound to the target already")]
+    #[error("the key with keyid {0} is already bound to the target")]
     AlreadyBound(KeyId),
     /// The key is not bound to the target.
     #[error("no key with keyid {0} is bound to the target")]
     NotBound(KeyId),
     /// The key cannot be unbound because it is the target's only agent key.
-    #[error("it is the only key of the target; bind another first, or replace it")]
+    #[error("cannot unbind the target's only agent key; bind another key first, or replace this one")]
     LastKey,
     /// The plan is not awaiting approval.
     #[error("target {target}: {why}")]
@@ -188,7 +191,10 @@ pub enum OperatorRefusal {
         why: NotAwaited,
     },
     /// An operator of the same owner has already approved the plan.
-    #[error("{by} has approved the plan for {owner}; operators of other owners must")]
+    #[error(
+        "{by} has already approved the plan for {owner}; the remaining approvals must come from operators \
+         of other owners"
+    )]
     OwnerHasApproved {
         /// The operator who already approved the plan.
         by: String,
@@ -204,7 +210,10 @@ pub enum OperatorRefusal {
         when: &'static str,
     },
     /// The request is based on policies that are no longer current.
-    #[error("it changes the policies {named}, but {in_force} are in force; check again what it would change")]
+    #[error(
+        "the request is based on policies {named}, but the current policies are {in_force}; review the \
+         change and sign it again"
+    )]
     OtherPolicies {
         /// The digest of the policies that the request is based on.
         named: Digest,
@@ -212,10 +221,13 @@ pub enum OperatorRefusal {
         in_force: Digest,
     },
     /// The requested policies are invalid.
-    #[error("the policies that it asks for: {0}")]
+    #[error("the requested policies are invalid: {0}")]
     BadPolicies(String),
     /// The request is based on targets that have since changed.
-    #[error("it changes the targets {named}, but {in_force} are in force; check again what it would change")]
+    #[error(
+        "the request is based on targets {named}, but the current targets are {in_force}; review the \
+         change and sign it again"
+    )]
     OtherTargets {
         /// The digest of the targets that the request is based on.
         named: Digest,
@@ -223,10 +235,13 @@ pub enum OperatorRefusal {
         in_force: Digest,
     },
     /// The requested targets are invalid.
-    #[error("the targets that it asks for: {0}")]
+    #[error("the requested targets are invalid: {0}")]
     BadTargets(String),
     /// The request is based on sources that have since changed.
-    #[error("it changes the sources {named}, but {in_force} are in force; check again what it would change")]
+    #[error(
+        "the request is based on sources {named}, but the current sources are {in_force}; review the \
+         change and sign it again"
+    )]
     OtherSources {
         /// The digest of the sources that the request is based on.
         named: Digest,
@@ -234,10 +249,13 @@ pub enum OperatorRefusal {
         in_force: Digest,
     },
     /// The requested sources are invalid.
-    #[error("the sources that it asks for: {0}")]
+    #[error("the requested sources are invalid: {0}")]
     BadSources(String),
     /// The request is based on timing parameters that have since changed.
-    #[error("it changes the times {named}, but {in_force} are in force; check again what it would change")]
+    #[error(
+        "the request is based on timing parameters {named}, but the current ones are {in_force}; review \
+         the change and sign it again"
+    )]
     OtherTimes {
         /// The digest of the timing parameters that the request is based on.
         named: Digest,
@@ -245,13 +263,13 @@ pub enum OperatorRefusal {
         in_force: Digest,
     },
     /// The requested timing parameters are invalid.
-    #[error("the times that it asks for: {0}")]
+    #[error("the requested timing parameters are invalid: {0}")]
     BadTimes(String),
     /// The requested policies are identical to the current ones.
-    #[error("the policies that it asks for are in force")]
+    #[error("the requested policies are already in effect")]
     NothingChanges,
     /// The operator has no pending signature to withdraw.
-    #[error("this operator has signed for no policies that wait for more signatures")]
+    #[error("this operator has not signed any pending policy change")]
     NothingSigned,
 }
 
@@ -267,13 +285,13 @@ impl OperatorRefusal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotAwaited {
     /// The newest plan needs no approval, or there is no plan.
-    #[error("no plan for it waits for approvals")]
+    #[error("no plan is awaiting approval")]
     NoneNeeded,
     /// The request names a plan other than the newest one.
-    #[error("the newest plan that asked for approvals is another one, {0}")]
+    #[error("a different plan, {0}, is the newest one that requested approval")]
     OtherPlan(Digest),
     /// Enough operators have already approved the plan.
-    #[error("the plan has all its approvals; `quorate stop --revoke` withdraws it")]
+    #[error("the plan is already fully approved; use `quorate stop --revoke` to withdraw it")]
     Given,
     /// An operator has already rejected the plan.
     #[error("an operator has rejected the plan")]
@@ -282,10 +300,10 @@ pub enum NotAwaited {
     #[error("the target was stopped after the plan was made: only its next plan may be applied")]
     Stopped,
     /// The policies or the target's limits changed after the plan was logged.
-    #[error("the plan's policy, or the limits that it was made within, are no longer in force")]
+    #[error("the plan's policy or its target's limits have changed since the plan was made")]
     Outdated,
     /// The approval deadline has passed.
-    #[error("the time for approvals ended at {}", Utc(*.0))]
+    #[error("the approval deadline passed at {}", Utc(*.0))]
     TooLate(UnixMillis),
 }
 
@@ -297,11 +315,12 @@ pub enum RootRefusal {
     #[error("{0}")]
     NotVerified(String),
     /// Another root has already ended the epoch.
-    #[error("another root has ended this epoch: propose it again")]
+    #[error("another root has already ended this epoch: propose the change again")]
     AlreadyEnded,
     /// Too few replicas have confirmed that their program version supports the root.
     #[error(
-        "{got} replicas have accepted it, and {needed} must: hand it to all of them, and upgrade those that do not know it"
+        "only {got} replicas have accepted the root, but {needed} must: send it to all replicas, and \
+         upgrade those that do not support it"
     )]
     TooFewAccept {
         /// The number of replicas that have signed the root.
@@ -310,7 +329,7 @@ pub enum RootRefusal {
         needed: usize,
     },
     /// The root requests a rules version that is older than the current one or is not supported.
-    #[error("it asks for rules {asked}, and here {least} to {newest} are possible")]
+    #[error("the root requests rules {asked}, but only rules {least} to {newest} are allowed here")]
     Rules {
         /// The rules version that the root requests.
         asked: u32,
@@ -321,7 +340,8 @@ pub enum RootRefusal {
     },
     /// The next epoch could not reach a quorum without its new replicas.
     #[error(
-        "{stay} of its replicas take part already, and {needed} must, so that the next epoch can begin: change fewer at a time"
+        "only {stay} of the root's replicas are in the current committee, but the next epoch needs \
+         {needed} to start: change fewer replicas at a time"
     )]
     TooFewStay {
         /// The number of current replicas that remain in the next committee.
@@ -333,31 +353,32 @@ pub enum RootRefusal {
     #[error("{0}; change that first, with `quorate policy apply`")]
     InForce(String),
     /// The root assigns another role to a key that an agent uses.
-    #[error("the key of an agent of target {0} has another role in it")]
+    #[error("the root assigns another role to an agent key of target {0}")]
     AgentKeyTaken(TargetId),
     /// The root expires within 24 hours.
-    #[error("it is trusted until {} only: it must last for at least 24 more hours", Utc(*.0))]
+    #[error("the root expires at {}: it must remain valid for at least 24 more hours", Utc(*.0))]
     Expires(UnixMillis),
     /// The root changes parameters that a state under rules 1 does not store.
     #[error(
-        "an epoch by rules 1 cannot be followed by one with other parameters: leave window, series_limit and checkpoint_interval out of this \
-         draft, and change them in the next"
+        "parameters cannot change while the current epoch uses rules 1: leave window, series_limit and \
+         checkpoint_interval out of this draft, and change them in the next one"
     )]
     ParametersTooSoon,
     /// The root is for recovery after a lost quorum, but this replica has not closed the previous epoch.
     #[error(
-        "it goes on from the state of closed replicas, and this one has not closed epoch {0}: `quorate cluster close --help`"
+        "this recovery root continues from the state of closed replicas, but this replica has not \
+         closed epoch {0}: see `quorate cluster close --help`"
     )]
     NotClosed(Epoch),
     /// The root is a standby root that cannot be queued.
-    #[error("it cannot stand by: {0}")]
+    #[error("the root cannot be put on standby: {0}")]
     Standby(&'static str),
 }
 
 impl RootRefusal {
     /// The refusal for a standby root submitted under rules 1.
     pub const STANDBY_TOO_SOON: Self =
-        Self::Standby("that needs rules 2 in force; begin an epoch with them first");
+        Self::Standby("standby roots require rules 2; start an epoch with rules 2 first");
 
     /// Returns the name used in Postgres and as a metric label.
     #[must_use]
@@ -374,13 +395,13 @@ pub enum EvidenceRefusal {
     #[error("{0}")]
     NotVerified(String),
     /// The evidence is about a target or shard that does not exist in the cluster.
-    #[error("it is about a target or shard that this cluster does not have: {0}")]
+    #[error("the evidence is about a target or shard that does not exist in this cluster: {0}")]
     UnknownSubject(Slot),
     /// The same offence has already been proven.
-    #[error("the same offence is proven already")]
+    #[error("the same offence has already been proven")]
     Duplicate,
     /// The limit of proofs of this kind against the replica has been reached.
-    #[error("{MAX_PROOFS} offences of this kind are proven of the replica already")]
+    #[error("{MAX_PROOFS} offences of this kind have already been proven against the replica")]
     Enough,
 }
 

@@ -84,7 +84,7 @@ impl TryFrom<String> for PolicyList {
         // Each reference takes only three bytes but expands to a whole policy, so the number of entries must
         // be limited.
         if items.len() > MAX_POLICIES {
-            let why = format!("{} of them; at most {MAX_POLICIES} are allowed", items.len());
+            let why = format!("the list has {} entries; at most {MAX_POLICIES} are allowed", items.len());
             return Err(PolicyListError(why));
         }
         Ok(Self(items))

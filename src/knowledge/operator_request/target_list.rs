@@ -85,7 +85,8 @@ impl TargetList {
                 }
                 Some(_) => {
                     return Err(format!(
-                        "target {} can get other limits, but not another kind, unit, owner or first agent; remove it first",
+                        "target {}: only the limits can change, not the kind, unit, owner or initial \
+                         agent; remove the target first",
                         target.id
                     ));
                 }
@@ -275,11 +276,15 @@ mod tests {
             [pool("z", "bolt", 20), pool("b", "core", 5), pool("m", "acme", 12), pool("a", "acme", 5)];
         let list = TargetList::between(&in_force, &wanted).expect("three differ");
         let list = TargetList::try_from(String::from(list)).expect("it was written");
-        let targets = list.targets(&in_force).expect("they are the same things");
+        let targets = list.targets(&in_force).expect("only limits change");
         let names: Vec<&str> = targets.iter().map(|target| target.id.as_str()).collect();
         assert_eq!(names, ["m", "z", "a", "b"]);
         assert_ne!(list.before(&in_force), list.before(&targets));
-        assert_eq!(list.before(&in_force[..1]), list.before(&[pool("m", "acme", 9)]), "others may change");
+        assert_eq!(
+            list.before(&in_force[..1]),
+            list.before(&[pool("m", "acme", 9)]),
+            "other targets may change concurrently"
+        );
         assert_eq!(TargetList::between(&targets, &wanted), None);
         assert_eq!(list.owners(&in_force).of_wider, ["acme", "bolt", "core"].map(str::to_owned).into());
     }
@@ -336,7 +341,7 @@ mod tests {
         let other_kind = Target { kind: TargetKind::Notice, ..before[0].clone() };
         for after in [other_kind, pool("m", "bolt", 12)] {
             let list = TargetList::between(&before, &[after]).expect("it differs");
-            assert!(list.targets(&before).is_err_and(|why| why.contains("not another kind")), "{list:?}");
+            assert!(list.targets(&before).is_err_and(|why| why.contains("not the kind")), "{list:?}");
         }
         assert!(TargetList::try_from("AAAA".to_owned()).is_err());
     }

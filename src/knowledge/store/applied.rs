@@ -65,7 +65,7 @@ pub(crate) async fn read_applied(connection: &mut PgConnection) -> Result<Applie
     .fetch_one(connection)
     .await
     .map_err(StatementError::on("applied_height"))?;
-    let row = Row::new("applied_height", "the only one");
+    let row = Row::new("applied_height", "singleton");
     Ok(AppliedHeight {
         height: Height::new(row.counter("height", applied.height)?),
         digest: row.digest("digest", &applied.digest)?,
@@ -91,7 +91,7 @@ pub(crate) async fn lock_applied_height(
     if newest.generation != generation {
         return Err(ApplyError::Superseded);
     }
-    let row = Row::new("applied_height", "the only one");
+    let row = Row::new("applied_height", "singleton");
     Ok(Newest {
         height: Height::new(row.counter("height", newest.height)?),
         digest: row.digest("digest", &newest.digest)?,

@@ -408,7 +408,7 @@ async fn check_owner(connection: &mut PgConnection, identity: StoreIdentity) -> 
     .await
     .map_err(StatementError::on("replica_meta"))?;
     let Some(owner) = owner else { return Ok(()) };
-    let row = Row::new("replica_meta", "the only one");
+    let row = Row::new("replica_meta", "singleton");
     let cluster = row.digest("cluster", &owner.cluster)?;
     let epoch = Epoch::new(row.counter("epoch", owner.epoch)?);
     let replica = row.replica("replica", owner.replica)?;
@@ -475,7 +475,7 @@ async fn holder(connection: &mut PgConnection) -> Result<String, ConnectError> {
     .await
     .map_err(StatementError::on("pg_locks"))?;
     Ok(session.map_or_else(
-        || "a process that has just ended".to_owned(),
+        || "a process that has just exited".to_owned(),
         |session| {
             let name = if session.name.is_empty() { "another process" } else { &session.name };
             let since = session.since.map(|since| format!(", since {since} UTC")).unwrap_or_default();
@@ -537,7 +537,7 @@ async fn claim(connection: &mut PgConnection, identity: StoreIdentity) -> Result
         Some(generation) => Ok(generation),
         // Another process claimed the database after the ownership check.
         None => Err(check_owner(connection, identity).await.err().unwrap_or_else(|| ConnectError::InUse {
-            holder: "a process that came at the same time".to_owned(),
+            holder: "another process that connected at the same time".to_owned(),
         })),
     }
 }

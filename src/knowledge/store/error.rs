@@ -12,7 +12,7 @@ use quorate_types::{Digest, Epoch, Height, ReplicaIndex};
 #[derive(Debug, thiserror::Error)]
 pub enum StatementError {
     /// The database is down, overloaded, restarting or out of space. Retry later.
-    #[error("Postgres cannot serve table {table} now")]
+    #[error("Postgres is temporarily unavailable (table {table})")]
     Unavailable {
         /// The table that the statement accessed.
         table: &'static str,
@@ -38,13 +38,13 @@ pub enum ConnectError {
     /// The URL has an unknown parameter. The message omits it, because it may be part of a password that
     /// contains `?`.
     #[error(
-        "the database URL has a parameter that is not known; special characters in a password are written as \
-         %XX; known are: {}",
+        "the database URL has an unknown parameter; escape special characters in a password as %XX; \
+         the supported parameters are: {}",
         .0.join(", ")
     )]
     UrlParameter(&'static [&'static str]),
     /// The database is unreachable. Retry later.
-    #[error("the database does not answer")]
+    #[error("the database is unreachable")]
     Unreachable(#[source] sqlx::Error),
     /// The database did not respond in time. Retry later.
     #[error("the database did not answer within {} s", .0.as_secs())]
@@ -53,24 +53,26 @@ pub enum ConnectError {
     #[error("the database refuses the connection")]
     Refused(#[source] sqlx::Error),
     /// A connection pooler refused the connection. Correct its settings, or connect to the server directly.
-    #[error("a connection pooler before the database refuses the connection")]
+    #[error("a connection pooler in front of the database refused the connection")]
     Pooler(#[source] sqlx::Error),
     /// The URL points to a connection pooler in transaction mode.
     #[error(
-        "the database's address is that of a connection pooler that hands out transactions, and this replica needs a whole \
-         session; set the pooler to sessions (pool_mode = session in PgBouncer), or give the database's own address"
+        "the database URL points to a connection pooler in transaction mode, but this replica needs a \
+         whole session; switch the pooler to session mode (pool_mode = session in PgBouncer), or \
+         connect to the database directly"
     )]
     TransactionPooler,
     /// A backup is being restored into the database. Writing now would conflict with the restore.
     #[error(
-        "the database is being restored: its tables have no keys yet; blocks are stored when it is complete"
+        "the database is being restored: its tables have no primary keys yet; blocks will be stored \
+         once the restore is complete"
     )]
     Restoring,
     /// The database that this process was writing to no longer has any tables. A restore may be about to
     /// start.
     #[error(
-        "the database is empty, and held blocks before: a backup may be restored into it now; without one it is filled from the \
-         journal in a while, or at once after a restart"
+        "the database is empty, but held blocks before: you can restore a backup into it now; \
+         otherwise it is refilled from the journal after a delay, or immediately after a restart"
     )]
     Emptied,
     /// The Postgres version is too old.
@@ -84,8 +86,9 @@ pub enum ConnectError {
     Encoding(String),
     /// The schema was created by a newer program. The database was not modified.
     #[error(
-        "the database's tables are of version {stored}, and this program knows version {known}; run the newer \
-         program that made them, or give this replica an empty database, which is filled from its journal"
+        "the database has schema version {stored}, but this program supports only version {known}; run \
+         the newer program that created it, or give this replica an empty database, which it will fill \
+         from its journal"
     )]
     NewerTables {
         /// The database's schema version.
@@ -95,8 +98,8 @@ pub enum ConnectError {
     },
     /// The schema was created by migrations that differ from this program's. The database was not modified.
     #[error(
-        "the database's tables were made by another build: its migration {0} is not this program's; give this \
-         replica an empty database, which is filled from its journal"
+        "the database's schema was created by a different build: its migration {0} does not match this \
+         program's; give this replica an empty database, which it will fill from its journal"
     )]
     OtherTables(i64),
     /// A schema migration failed.
@@ -104,8 +107,8 @@ pub enum ConnectError {
     Migrate(#[source] MigrateError),
     /// The database belongs to another replica, or to a later epoch of this one.
     #[error(
-        "the database belongs to replica {replica} of cluster {cluster} since epoch {epoch}; \
-         give this replica a database of its own"
+        "the database belongs to replica {replica} of cluster {cluster} since epoch {epoch}; give this \
+         replica a separate database"
     )]
     WrongReplica {
         /// The cluster recorded in the database.
@@ -117,7 +120,8 @@ pub enum ConnectError {
     },
     /// Another process holds the database's writer lock.
     #[error(
-        "the database is in use by {holder}; end that process, or give this replica a database of its own"
+        "the database is in use by {holder}; stop that process, or give this replica a separate \
+         database"
     )]
     InUse {
         /// A description of the process that holds the lock, as far as the server reports it.
@@ -180,7 +184,7 @@ pub enum ApplyError {
     #[error("the database did not answer within {} s", .0.as_secs())]
     TimedOut(Duration),
     /// Earlier blocks are missing and must be applied first.
-    #[error("block {got} came where block {expected} is next")]
+    #[error("expected block {expected}, but got block {got}")]
     OutOfOrder {
         /// The height of the next block to apply.
         expected: Height,
@@ -188,7 +192,7 @@ pub enum ApplyError {
         got: Height,
     },
     /// The database holds a different log. It must not be written to again.
-    #[error("{what} at height {height}: the database has {stored}, the log has {got}")]
+    #[error("{what} at height {height} has diverged: the database has {stored}, the log has {got}")]
     Diverged {
         /// A description of the item that differs.
         what: &'static str,
@@ -204,7 +208,7 @@ pub enum ApplyError {
     #[error("another process of this replica has taken over the database")]
     Superseded,
     /// A number is too large for its column.
-    #[error("table {table}, column {column}: {value} does not fit")]
+    #[error("table {table}, column {column}: {value} is out of range")]
     OutOfRange {
         /// The name of the table.
         table: &'static str,
@@ -242,13 +246,15 @@ pub enum RecordHeadError {
     #[error("the database did not answer within {} s", .0.as_secs())]
     TimedOut(Duration),
     /// The head that this replica derived differs from the head with the same number that a quorum certified.
-    #[error("the stored head of that number has another digest than the certified one, {certified}")]
+    #[error(
+        "the stored head differs from the certified head with the same number, whose digest is {certified}"
+    )]
     Diverged {
         /// The digest of the certified head.
         certified: Digest,
     },
     /// A number is too large for its column.
-    #[error("table heads, column {column}: {value} does not fit")]
+    #[error("table heads, column {column}: {value} is out of range")]
     OutOfRange {
         /// The name of the column.
         column: &'static str,

@@ -121,12 +121,13 @@ impl Row {
     }
 
     pub(crate) fn digest(&self, column: &'static str, bytes: &[u8]) -> Result<Digest, CorruptRow> {
-        let bytes: [u8; 32] = bytes.try_into().map_err(|_| self.corrupt(column, "not 32 bytes"))?;
+        let bytes: [u8; 32] =
+            bytes.try_into().map_err(|_| self.corrupt(column, "the value is not 32 bytes long"))?;
         Ok(Digest::from_bytes(bytes))
     }
 
     pub(crate) fn counter(&self, column: &'static str, number: i64) -> Result<u64, CorruptRow> {
-        u64::try_from(number).map_err(|_| self.corrupt(column, "negative"))
+        u64::try_from(number).map_err(|_| self.corrupt(column, "the value is negative"))
     }
 
     pub(crate) fn time(&self, column: &'static str, ms: i64) -> Result<UnixMillis, CorruptRow> {
@@ -136,6 +137,6 @@ impl Row {
     pub(crate) fn replica(&self, column: &'static str, place: i32) -> Result<ReplicaIndex, CorruptRow> {
         u16::try_from(place)
             .map(ReplicaIndex::new)
-            .map_err(|_| self.corrupt(column, "no place in a committee"))
+            .map_err(|_| self.corrupt(column, "the value is not a valid replica index"))
     }
 }

@@ -224,7 +224,7 @@ proptest! {
             prop_assert!(!is_unknown || !is_within_limits, "unknown at {close} s");
             if !new.is_empty() && !is_unknown {
                 let so_far = examine_by(counted.clone(), Search { least: Confidence::Observed, is_live: true });
-                prop_assert!(new.is_subset(&races(&so_far.hazards)), "{new:?} is invented at {close} s");
+                prop_assert!(new.is_subset(&races(&so_far.hazards)), "{new:?} is a false race at {close} s");
             }
             was_unknown |= is_unknown;
             live.extend(new);

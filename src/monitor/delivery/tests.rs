@@ -56,11 +56,19 @@ fn a_time_is_delivered_once_every_body_before_it_is_answered() {
             names,
         )
     };
-    assert_eq!(confirmed((110, 5), [6, 6], 0), [(10, 0), (10, 0)], "all are answered");
-    assert_eq!(confirmed((111, 9), [10, 7], 0), [(11, 0), (11, 1)], "those up to 6 are, as at 110 s");
-    assert_eq!(confirmed((112, 9), [10, 9], 0), [(12, 0), (12, 2)], "of those up to 9 one is missing");
+    assert_eq!(confirmed((110, 5), [6, 6], 0), [(10, 0), (10, 0)], "all bodies are acknowledged");
+    assert_eq!(
+        confirmed((111, 9), [10, 7], 0),
+        [(11, 0), (11, 1)],
+        "bodies up to 6 are acknowledged, which confirms only up to 110 s"
+    );
+    assert_eq!(
+        confirmed((112, 9), [10, 9], 0),
+        [(12, 0), (12, 2)],
+        "one of the bodies up to 9 is not acknowledged"
+    );
     assert_eq!(confirmed((113, 9), [10, 10], 0), [(13, 0), (13, 0)]);
-    assert_eq!(confirmed((114, 9), [10, 10], 1), [(14, 0), (0, 0)], "one was dropped");
+    assert_eq!(confirmed((114, 9), [10, 10], 1), [(14, 0), (0, 0)], "one body was dropped");
     assert_eq!(confirmed((115, 9), [10, 10], 1), [(15, 0), (1, 0)]);
 }
 

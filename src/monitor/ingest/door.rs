@@ -162,13 +162,14 @@ async fn hear(State(door): State<Door>, by: Extensions, body: Body) -> Response 
         }
     };
     if body.len() > QUICK_BYTES {
-        let why = format!("a heartbeat has at most {QUICK_BYTES} bytes");
+        let why = format!("a heartbeat must be at most {QUICK_BYTES} bytes");
         return refused(StatusCode::PAYLOAD_TOO_LARGE, &why);
     }
     match serde_json::from_slice::<Heartbeat>(&body) {
-        Ok(heartbeat) if !(1..=MAX_RELAY_BYTES).contains(&heartbeat.relay.len()) => {
-            refused(StatusCode::BAD_REQUEST, &format!("a relay's name has 1 to {MAX_RELAY_BYTES} bytes"))
-        }
+        Ok(heartbeat) if !(1..=MAX_RELAY_BYTES).contains(&heartbeat.relay.len()) => refused(
+            StatusCode::BAD_REQUEST,
+            &format!("a relay's name must be 1 to {MAX_RELAY_BYTES} bytes long"),
+        ),
         Ok(heartbeat) => {
             let again_in_ms = door.monitor.hear(&heartbeat, by.get()).as_millis();
             let mut over_quota = door.monitor.counters().over_quota().as_ref().clone();
@@ -176,7 +177,9 @@ async fn hear(State(door): State<Door>, by: Extensions, body: Body) -> Response 
             over_quota.retain(|source, _| heartbeat.sources.contains_key(source) && may_know(source));
             Json(HeartbeatAnswer { again_in_ms, over_quota }).into_response()
         }
-        Err(error) => refused(StatusCode::BAD_REQUEST, &format!("this is not a heartbeat: {error}")),
+        Err(error) => {
+            refused(StatusCode::BAD_REQUEST, &format!("the body is not a valid heartbeat: {error}"))
+        }
     }
 }
 
@@ -246,7 +249,7 @@ impl SpeaksFor {
         let Some(other) = batch.other_source(sources) else { return Ok(()) };
         let known: Vec<&str> = sources.iter().map(SourceId::as_str).collect();
         let why = format!(
-            "the request has points of source {other}, and its token speaks for {}: nothing of it is taken",
+            "the request is rejected: it has points from source {other}, but its token only permits {}",
             known.join(", ")
         );
         // The token is valid and the body is at fault. On a 403, a relay would keep the body and wait for a
@@ -400,7 +403,7 @@ impl Door {
             IngestAnswer::Refused { status, why, .. } => {
                 if self.told_refused.is_due(self.monitor.now()) {
                     tracing::warn!(
-                        target: LOG_TARGET, status = status.as_u16(), why, "a telemetry request is refused"
+                        target: LOG_TARGET, status = status.as_u16(), why, "rejected a telemetry request"
                     );
                 }
                 &self.counters.refused
@@ -408,7 +411,7 @@ impl Door {
             IngestAnswer::Overloaded(_) => {
                 if self.told_overloaded.is_due(self.monitor.now()) {
                     tracing::warn!(
-                        target: LOG_TARGET, "more telemetry comes than can be taken; requests are turned away"
+                        target: LOG_TARGET, "telemetry ingest is overloaded; rejecting requests"
                     );
                 }
                 &self.counters.overloaded

@@ -293,7 +293,7 @@ impl Lineage {
         }
         for hazard in &measured.witnesses {
             let witness = hazard.to_string().replace("\n  ", "; ");
-            tracing::warn!(target: LOG_TARGET, witness, is_partial, "lineage shows a hazard");
+            tracing::warn!(target: LOG_TARGET, witness, is_partial, "lineage analysis found a hazard");
         }
         measured.gauges.push(Gauge {
             name: "lineage.partial",
@@ -354,7 +354,8 @@ impl Analysis {
         match (self.was_partial, is_partial) {
             (false, true) => tracing::warn!(
                 target: LOG_TARGET,
-                "lineage events may be missing; until the runs that were open have ended or reported again, this replica reports only certain races"
+                "lineage events may be missing; this replica reports only confirmed races until all \
+                 open runs end or send another event"
             ),
             (true, false) => tracing::info!(target: LOG_TARGET, "lineage is complete again"),
             (false, false) | (true, true) => {}

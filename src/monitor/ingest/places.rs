@@ -106,8 +106,8 @@ mod tests {
         let held: Vec<_> = (0..4).map(|_| places.of(Some(&loud)).take(1)).collect();
         assert!(held.iter().all(Option::is_some));
         assert!(places.of(Some(&loud)).take(1).is_none());
-        assert!(places.of(Some(&speaker("quiet"))).take(3).is_some(), "another one has its own");
-        assert!(places.of(None).take(4).is_some(), "and so have those without");
+        assert!(places.of(Some(&speaker("quiet"))).take(3).is_some(), "another tenant has a separate quota");
+        assert!(places.of(None).take(4).is_some(), "clients without a token have a separate quota");
         assert_eq!(places.taken(), 4);
         drop(held);
         assert!(places.of(Some(&loud)).take(4).is_some());
@@ -120,8 +120,13 @@ mod tests {
         for n in 0..1_000 {
             places.of(Some(&speaker(&format!("s{n}")))).take(1);
         }
-        assert!(places.of_speakers.lock().expect("nobody panicked").len() <= super::MANY_SPEAKERS + 1);
-        assert!(places.of(Some(&speaker("stays"))).take(1).is_none(), "what it holds is remembered");
+        assert!(
+            places.of_speakers.lock().expect("the lock is not poisoned").len() <= super::MANY_SPEAKERS + 1
+        );
+        assert!(
+            places.of(Some(&speaker("stays"))).take(1).is_none(),
+            "a tenant that holds permits is not evicted"
+        );
         drop(held);
     }
 }

@@ -63,7 +63,9 @@ pub(crate) fn decode(body: &[u8], content_encoding: Option<&str>, most: usize) -
     let plain = decompress(body, Encoding::of_header(content_encoding)?, most)?;
     let malformed = |why: String| DecodeError::Malformed { expected: EXPECTED, why };
     if plain.iter().filter(|byte| **byte == b':').count() > MAX_COLONS {
-        return Err(malformed(format!("it has more than {MAX_COLONS} members; send it in parts")));
+        return Err(malformed(format!(
+            "it has more than {MAX_COLONS} object members; split it into smaller requests"
+        )));
     }
     let text = String::from_utf8_lossy(&plain);
     let Object(request) =
@@ -177,7 +179,7 @@ impl Described for Sample {
     fn check(&self) -> Result<(), &'static str> {
         match (self.kind, &self.start_ms) {
             (SampleKind::Gauge, Some(_)) => {
-                Err("a gauge has no start_ms; only a counter and an increase have one")
+                Err("start_ms is not allowed on a gauge, only on a counter or an increase")
             }
             (SampleKind::Gauge, None) | (SampleKind::Counter | SampleKind::Increase, _) => Ok(()),
         }
@@ -221,7 +223,7 @@ impl<'de> Visitor<'de> for SamplesVisitor {
         while let Some(sample) = seq.next_element()? {
             if samples.len() >= MAX_POINTS {
                 return Err(A::Error::custom(format_args!(
-                    "at most {MAX_POINTS} samples may stand in a body"
+                    "a body may contain at most {MAX_POINTS} samples"
                 )));
             }
             samples.push(sample);
@@ -245,7 +247,7 @@ impl Visitor<'_> for WholeVisitor {
     type Value = Whole;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("milliseconds since 1970: a whole number or its text")
+        f.write_str("milliseconds since 1970, as an integer or a string of digits")
     }
     fn visit_u64<E: serde::de::Error>(self, number: u64) -> Result<Whole, E> {
         Ok(Whole(number))
@@ -272,7 +274,7 @@ impl Visitor<'_> for ValueVisitor {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a number or the text of a decimal number")
+        f.write_str("a number or a decimal string")
     }
     fn visit_u64<E: serde::de::Error>(self, number: u64) -> Result<Value, E> {
         Ok(Value(Number::Exact(Quantity::from_u64(number))))
@@ -316,7 +318,7 @@ impl<'de> Visitor<'de> for AttributesVisitor {
             attributes.is_flawed |= attributes.known.iter().any(|(known, _)| *known == name);
             if attributes.known.len() >= MAX_ATTRIBUTES {
                 return Err(A::Error::custom(format_args!(
-                    "a sample has at most {MAX_ATTRIBUTES} attributes"
+                    "a sample may have at most {MAX_ATTRIBUTES} attributes"
                 )));
             }
             attributes.known.push((name, map.next_value()?));
@@ -353,7 +355,7 @@ impl Visitor<'_> for AttributeVisitor {
     type Value = AttributeValue;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a text, a truth value or a whole number of 64 bits")
+        f.write_str("a string, a boolean or a 64-bit integer")
     }
     fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<AttributeValue, E> {
         Ok(AttributeValue::Text(text.to_owned()))

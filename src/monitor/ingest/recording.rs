@@ -76,7 +76,7 @@ pub enum RecordingError {
     },
 }
 
-const CUT: &str = "the recording is cut: its end is missing";
+const CUT: &str = "the recording is truncated";
 
 #[derive(Serialize, Deserialize)]
 struct Header {
@@ -132,7 +132,7 @@ fn read_folder(folder: &Path) -> Result<Vec<RecordedRequest>, RecordingError> {
         let line: Line = serde_json::from_str(line).map_err(|error| at_line(error.to_string()))?;
         let name = line.file.clone().ok_or_else(|| at_line("`file` is missing".to_owned()))?;
         if name.contains(['/', '\\']) || name == ".." {
-            return Err(at_line(format!("file {name:?} is outside the folder")));
+            return Err(at_line(format!("file {name:?} is outside the recording's directory")));
         }
         let file = folder.join(name);
         let body = std::fs::read(&file).map_err(in_file(&file))?;
@@ -158,7 +158,7 @@ pub fn parse(path: &Path, mut packed: impl BufRead) -> Result<Vec<RecordedReques
         Some(GZIP) => Box::new(BufReader::new(MultiGzDecoder::new(packed))),
         Some(b'{') => Box::new(packed),
         // The user probably passed the wrong file, so list the accepted inputs.
-        Some(_) => return Err(refused("it is neither a packed recording nor a folder with index.jsonl")),
+        Some(_) => return Err(refused("it is neither a packed recording nor a directory with index.jsonl")),
     };
     let header = read_line(&mut reader, path)?.ok_or_else(|| refused("the file is empty"))?;
     match serde_json::from_slice(&header) {
@@ -171,7 +171,7 @@ pub fn parse(path: &Path, mut packed: impl BufRead) -> Result<Vec<RecordedReques
         let line: Line = serde_json::from_slice(&line).map_err(|error| at_request(error.to_string()))?;
         if line.bytes > MAX_BODY_BYTES {
             return Err(at_request(format!(
-                "{} bytes of body; at most {MAX_BODY_BYTES} are allowed",
+                "the body has {} bytes; at most {MAX_BODY_BYTES} are allowed",
                 line.bytes
             )));
         }
@@ -198,7 +198,10 @@ fn read_line(reader: &mut impl BufRead, path: &Path) -> Result<Option<Vec<u8>>, 
     match line.pop() {
         None => Ok(None),
         Some(b'\n') => Ok(Some(line)),
-        Some(_) => Err(malformed(path, format!("a line of {read} bytes does not end"))),
+        Some(_) => Err(malformed(
+            path,
+            format!("no newline found after {read} bytes; the line is truncated or too long"),
+        )),
     }
 }
 
@@ -258,7 +261,7 @@ mod tests {
 
     #[test]
     fn a_packed_recording_reads_back_as_it_was() {
-        let folder = tempfile::tempdir().expect("a folder can be made");
+        let folder = tempfile::tempdir().expect("a temporary directory can be created");
         let file = folder.path().join("packed.gz");
         let mut bytes = Vec::new();
         pack(&requests(), &mut bytes).expect("memory can be written");
@@ -279,7 +282,7 @@ mod tests {
 
     #[test]
     fn what_is_no_recording_is_refused_with_its_name() {
-        let folder = tempfile::tempdir().expect("a folder can be made");
+        let folder = tempfile::tempdir().expect("a temporary directory can be created");
         let file = folder.path().join("notes.txt");
         std::fs::write(&file, "not a recording\n").expect("the file can be written");
         let error = read(&file).expect_err("it is not a recording").to_string();

@@ -161,7 +161,7 @@ pub enum IngestError {
     #[error("the monitor is overloaded")]
     Overloaded,
     /// The monitor task has stopped.
-    #[error("the monitor has ended")]
+    #[error("the monitor has stopped")]
     Ended,
 }
 
@@ -172,7 +172,7 @@ pub enum CloseError {
     #[error(transparent)]
     AlreadyClosed(#[from] AlreadyClosed),
     /// The monitor task has stopped.
-    #[error("the monitor has ended")]
+    #[error("the monitor has stopped")]
     Ended,
 }
 
@@ -458,7 +458,7 @@ impl Told {
                 target: LOG_TARGET,
                 source,
                 reasons = counts.refused_in_words(),
-                "telemetry does not count; since the start"
+                "telemetry points were rejected; counts are totals since startup"
             );
         }
         if let Some(incomplete) = counts.incomplete.as_ref().filter(|_| self.incomplete.is_due(now)) {
@@ -476,7 +476,8 @@ impl Told {
                 target: LOG_TARGET,
                 source,
                 left_out,
-                "a report leaves series out, for lack of room, or because one name has two kinds; no policy sees them"
+                "series were left out of a report because it is full or a metric name has two types; \
+                 policies cannot see them"
             );
         }
     }

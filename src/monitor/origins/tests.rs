@@ -42,10 +42,10 @@ fn direct() -> Client {
 #[test]
 fn a_window_is_confirmed_only_if_every_relay_covers_all_of_it() {
     let rows = [
-        (21, 15_000, 500, true, "it covers 6 s to 20.5 s"),
-        (21, 10_000, 0, false, "it started within the window"),
-        (21, 15_000, 1_500, false, "a request from the window still waits"),
-        (19, 15_000, 0, false, "it has sent nothing since"),
+        (21, 15_000, 500, true, "the heartbeat covers 6 s to 20.5 s"),
+        (21, 10_000, 0, false, "the relay started within the window"),
+        (21, 15_000, 1_500, false, "a request from the window is still queued"),
+        (19, 15_000, 0, false, "the relay has sent nothing since the window ended"),
     ];
     for (second, since_ms, until_ms, is_confirmed, why) in rows {
         let mut origins = Origins::default();
@@ -58,7 +58,7 @@ fn a_window_is_confirmed_only_if_every_relay_covers_all_of_it() {
     receive(&mut origins, 21, &heartbeat("a", &["airflow", "etl"], 15_000, 0));
     assert_eq!(unconfirmed(&mut origins, 20), ["airflow"], "the other relay is down");
     receive(&mut origins, 21, &heartbeat("b", &[], 15_000, 0));
-    assert!(unconfirmed(&mut origins, 20).is_empty(), "it is back, and lists no source yet");
+    assert!(unconfirmed(&mut origins, 20).is_empty(), "the relay is back up and lists no source yet");
 }
 
 #[test]
@@ -143,5 +143,8 @@ fn a_relay_cannot_claim_the_sources_of_others_or_fill_the_memory() {
     }
     assert_eq!(unconfirmed(&mut origins, 20).len(), MAX_CARRIED);
     origins.record_heartbeat(&beat, None, |named| named.as_str() == "airflow", at(21));
-    assert!(unconfirmed(&mut origins, 20).contains(&"airflow".to_owned()), "policies name it");
+    assert!(
+        unconfirmed(&mut origins, 20).contains(&"a source that a policy names is always tracked".to_owned()),
+        "policies name it"
+    );
 }

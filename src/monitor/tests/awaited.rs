@@ -34,7 +34,7 @@ fn run(monitor: &mut Monitor, workers: &[&[u64]], windows: u64, sample: fn(u64) 
                 monitor.ingest(&batch, STARTED_AT.plus(Millis::from_secs(*second)));
             }
         }
-        let closed = monitor.close(window(offset)).expect("it is open");
+        let closed = monitor.close(window(offset)).expect("the window is open");
         let awaited = closed.summary.series.values().filter_map(|summary| match summary {
             SeriesSummary::Awaited(Awaited::Level(value)) => Some(format!("{value}")),
             SeriesSummary::Awaited(Awaited::OverdueLevel(value)) => Some(format!("{value}?")),
@@ -131,7 +131,7 @@ fn a_source_that_fills_the_report_leaves_space_for_what_another_awaits() {
             batch.push(&SeriesKey { source: source.clone(), attributes, ..series("pollers") }, gauge(second));
         }
         monitor.ingest(&batch, STARTED_AT.plus(Millis::from_secs(second)));
-        let unseen = monitor.close(window(offset)).expect("it is open").unseen;
+        let unseen = monitor.close(window(offset)).expect("the window is open").unseen;
         assert_eq!(&unseen.sources | &unseen.unheard, [flood.clone()].into(), "window {offset}");
     }
 }
@@ -147,7 +147,7 @@ fn awaited_keys(monitor: &mut Monitor, second: u64, posted: &[(&str, &str)]) -> 
         );
     }
     monitor.ingest(&batch, STARTED_AT.plus(Millis::from_secs(second)));
-    let closed = monitor.close(window(second / 10)).expect("it is open");
+    let closed = monitor.close(window(second / 10)).expect("the window is open");
     let awaited = closed.summary.series.iter().filter(|(_, summary)| summary.is_awaited());
     awaited.map(|(key, _)| format!("{} {}", key.source, key.name)).collect()
 }
@@ -192,7 +192,7 @@ fn a_selector_that_was_added_just_before_a_restart_is_still_new() {
             monitor.note_relays(window(offset), origins, STARTED_AT);
             awaited = awaited_keys(&mut monitor, 10 * offset + 2, &both);
         }
-        *origins = Origins::restore(&origins.save()).expect("it is whole");
+        *origins = Origins::restore(&origins.save()).expect("the saved state is valid");
         awaited
     };
     let mut origins = Origins::default();
@@ -221,7 +221,7 @@ fn a_wider_selector_awaits_the_workers_that_were_not_read() {
             batch.push(&SeriesKey { attributes: worker(offset % 3), ..series("pollers") }, gauge(second));
             monitor.ingest(&batch, STARTED_AT.plus(Millis::from_secs(second)));
         }
-        let closed = monitor.close(window(offset)).expect("it is open");
+        let closed = monitor.close(window(offset)).expect("the window is open");
         let is_bound =
             closed.summary.series.values().any(|it| *it == SeriesSummary::Awaited(Awaited::Unseen));
         bounded.extend((offset > 9 && is_bound).then_some(offset));
@@ -241,10 +241,14 @@ fn a_restarted_monitor_waits_for_a_slow_worker_that_it_knew_before() {
     let (fast, slow) = (Vec::from_iter((1..200).step_by(10)), [52, 112, 172]);
     let (mut before, mut origins) = (monitor(Rules::Three, 100), Origins::default());
     before.note_relays(window(0), &mut origins, STARTED_AT);
-    assert_eq!(run(&mut before, &[&fast, &slow], 20, gauge)[..3], ["unseen", "", ""], "it cannot know yet");
+    assert_eq!(
+        run(&mut before, &[&fast, &slow], 20, gauge)[..3],
+        ["unseen", "", ""],
+        "the slow worker has not been seen yet"
+    );
     before.note_relays(window(20), &mut origins, STARTED_AT);
     let (mut restarted, mut origins) =
-        (monitor(Rules::Three, 100), Origins::restore(&origins.save()).expect("it is whole"));
+        (monitor(Rules::Three, 100), Origins::restore(&origins.save()).expect("the saved state is valid"));
     restarted.note_relays(window(0), &mut origins, STARTED_AT);
     let seen = run(&mut restarted, &[&fast, &slow], 7, gauge);
     assert_eq!(seen, ["unseen", "unseen", "unseen", "unseen", "unseen", "", "52?"]);
@@ -254,7 +258,7 @@ fn a_restarted_monitor_waits_for_a_slow_worker_that_it_knew_before() {
     cut_off.note_relays(window(0), &mut origins, STARTED_AT);
     run(&mut cut_off, &[], 30, gauge);
     cut_off.note_relays(window(30), &mut origins, STARTED_AT);
-    assert_eq!(origins.intervals().len(), 1, "nothing arrived that could replace them");
+    assert_eq!(origins.intervals().len(), 1, "no samples arrived that could replace the saved intervals");
 }
 
 #[test]
@@ -285,7 +289,8 @@ fn a_wider_selector_waits_for_slow_workers_with_short_windows_too() {
         let (now, mut batch) = (STARTED_AT.plus(Millis::from_secs(second)), Batch::default());
         batch.push(&key, gauge(second));
         monitor.ingest(&batch, now);
-        let closed = monitor.close(quorate_types::WindowIndex::containing(now, length)).expect("it is open");
+        let closed =
+            monitor.close(quorate_types::WindowIndex::containing(now, length)).expect("the window is open");
         if closed.summary.series.values().any(SeriesSummary::is_awaited) {
             last_bound = second;
         }

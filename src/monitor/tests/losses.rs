@@ -34,13 +34,13 @@ fn monitor(rules: Rules, series_limit: usize) -> Monitor {
     monitor.name_sources([source("airflow"), source("shop")].into());
     monitor
         .select(Arc::new(SeriesSelection::new(&[selector("airflow", "queue"), selector("shop", "queue")])));
-    monitor.close(window(0)).expect("it is open");
+    monitor.close(window(0)).expect("the window is open");
     monitor
 }
 
 fn post_and_close(monitor: &mut Monitor, batch: &Batch, offset: u64) -> Closed {
     monitor.ingest(batch, STARTED_AT.plus(WINDOW.times(offset)).plus(Millis::new(500)));
-    monitor.close(window(offset)).expect("it is open")
+    monitor.close(window(offset)).expect("the window is open")
 }
 
 fn cause(monitor: &Monitor) -> Option<Loss> {
@@ -55,7 +55,8 @@ fn a_suspended_replica_has_not_listened_until_it_resumes() {
         for second in [5, 10, 15, 20, 25, 45, 50, 55, 60] {
             monitor.note_running(STARTED_AT.plus(Millis::from_secs(second)));
         }
-        let missed = (1..6).map(|offset| monitor.close(window(offset)).expect("it is open").unseen.anything);
+        let missed =
+            (1..6).map(|offset| monitor.close(window(offset)).expect("the window is open").unseen.anything);
         // Requests that were lost from 25 s on can contain samples of the previous window.
         assert_eq!(
             missed.collect::<Vec<_>>(),
@@ -117,8 +118,8 @@ fn a_loss_without_a_usable_time_also_marks_the_window_that_is_in_its_grace_perio
     for lost in [batch(&[("queue", level(90_000, 1))]), refused(Some("queue"))] {
         let mut monitor = monitor(Rules::Three, 10);
         monitor.ingest(&lost, window(2).start(WINDOW).plus(Millis::new(500)));
-        let is_complete =
-            [1, 2, 3].map(|offset| monitor.close(window(offset)).expect("it is open").unseen.is_empty());
+        let is_complete = [1, 2, 3]
+            .map(|offset| monitor.close(window(offset)).expect("the window is open").unseen.is_empty());
         assert_eq!(is_complete, [false, false, true]);
     }
 }
@@ -133,7 +134,7 @@ fn a_relay_that_fails_early_in_the_grace_period_has_not_confirmed_the_window() {
         let heartbeat = Heartbeat { relay: "a".to_owned(), delivered, sources };
         origins.record_heartbeat(&heartbeat, None, |_| true, after(last_heartbeat));
         monitor.note_relays(window(1), &mut origins, after(6));
-        assert_eq!(monitor.close(window(1)).expect("it is open").unseen.is_empty(), is_confirmed);
+        assert_eq!(monitor.close(window(1)).expect("the window is open").unseen.is_empty(), is_confirmed);
     }
 }
 

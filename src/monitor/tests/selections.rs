@@ -56,20 +56,20 @@ fn a_report_has_what_is_named_and_heartbeats_however_much_else_came_first() {
     let others = MAX_SERIES_PER_SOURCE + 1;
     assert_eq!(monitor.ingest(&many("task_heartbeat", others), STARTED_AT).accepted, others as u64);
     monitor.ingest(&batch(&[("queue", level(0, 1)), ("scheduler_heartbeat", level(0, 1))]), STARTED_AT);
-    let closed = monitor.close(window(0)).expect("in order");
+    let closed = monitor.close(window(0)).expect("windows close in order");
     assert_eq!(names(&closed), ["queue", "quorate.heartbeat", "scheduler_heartbeat"]);
     assert!(closed.unseen.is_empty());
     let counts = &monitor.sources().by_source[&series("queue").source];
     assert_eq!((counts.series, counts.unselected, counts.over_quota), (others + 2, others, None));
-    assert!(monitor.close(window(400)).expect("in order").summary.series.is_empty());
-    assert_eq!(monitor.unselected().count(), 0, "they leave after an hour");
+    assert!(monitor.close(window(400)).expect("windows close in order").summary.series.is_empty());
+    assert_eq!(monitor.unselected().count(), 0, "unselected series are evicted after an hour");
 }
 
 #[test]
 fn under_rules_1_every_series_is_reported() {
     let mut monitor = selecting(MonitorParameters { rules: Rules::One, ..parameters() }, "queue");
     monitor.ingest(&batch(&[("other", level(0, 1))]), STARTED_AT);
-    let closed = monitor.close(window(0)).expect("in order");
+    let closed = monitor.close(window(0)).expect("windows close in order");
     assert_eq!((names(&closed), closed.unseen.selection), (vec!["other"], None));
 }
 
@@ -82,7 +82,7 @@ fn a_window_keeps_the_selection_by_which_it_passed_over_a_point() {
         monitor.ingest(&batch(&[("old", level(time_ms, 1)), ("new", level(time_ms, 1))]), STARTED_AT);
     }
     for (offset, name) in [(0, "old"), (1, "new")] {
-        let closed = monitor.close(window(offset)).expect("in order");
+        let closed = monitor.close(window(offset)).expect("windows close in order");
         assert_eq!(
             (names(&closed), closed.unseen.selection),
             (vec![name, "quorate.heartbeat"], Some(selection(name).digest()))
@@ -105,7 +105,7 @@ fn what_a_counter_rose_while_nobody_named_it_is_no_increase() {
             monitor.select(selection(name));
             let sample = cumulative(at(1), offset * 10_000 + 500, 1_000 + offset.cast_signed());
             monitor.ingest(&batch(&[("done", sample)]), STARTED_AT.plus(WINDOW.times(offset)));
-            let closed = monitor.close(window(offset)).expect("in order");
+            let closed = monitor.close(window(offset)).expect("windows close in order");
             let SeriesSummary::Increase { increase, samples: 1.. } =
                 closed.summary.series.get(&series("done"))?
             else {
@@ -129,7 +129,7 @@ fn a_quota_that_was_reached_is_told_for_five_minutes() {
     let over = OverQuota { too_many_series: 3, left_out: 5, ..OverQuota::default() };
     for (offset, told) in [(0, Some(over)), (29, Some(over)), (30, None)] {
         assert!(
-            monitor.close(window(offset)).expect("in order").summary.series.len()
+            monitor.close(window(offset)).expect("windows close in order").summary.series.len()
                 <= MAX_SERIES_PER_SOURCE - 5
         );
         assert_eq!(many("queue", 1).over_quota(&monitor.over_quota()).into_values().next(), told);

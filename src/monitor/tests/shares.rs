@@ -57,7 +57,11 @@ fn a_flood_of_streams_makes_its_own_source_forget_and_no_other() {
             let mut batch = Batch::default();
             batch.push(
                 &quiet,
-                cumulative(at(0), 1_000 + offset * 10_000, 7 * (i64::try_from(offset).expect("few") + 1)),
+                cumulative(
+                    at(0),
+                    1_000 + offset * 10_000,
+                    7 * (i64::try_from(offset).expect("the offset fits in i64") + 1),
+                ),
             );
             for start in 0..SHARE.streams as u64 / 4 * 3 {
                 batch.push(&flooded, cumulative(at(offset * 100 + start), time_ms, 1));
@@ -66,10 +70,10 @@ fn a_flood_of_streams_makes_its_own_source_forget_and_no_other() {
             assert_eq!(
                 batch.over_quota(&monitor.over_quota()).values().any(|over| over.forgotten > 0),
                 offset == 2,
-                "the client is told in the next answer"
+                "the next response reports the quota to the client"
             );
             let closed = monitor.close(window(offset)).expect("windows close in order");
-            assert_eq!(rise(&closed, &quiet), Some(7), "window {offset} beside {loud}");
+            assert_eq!(rise(&closed, &quiet), Some(7), "window {offset}, flooded by {loud}");
             assert_eq!(closed.unseen, Unseen::default());
         }
         let tally = monitor.sources();
@@ -85,11 +89,11 @@ fn samples_past_a_share_are_refused_and_mark_their_own_source() {
     let flood = flood(ahead - 1);
     let ingested = monitor.ingest(&flood, STARTED_AT);
     assert!(ingested.rejected[&Reason::TooManySamples] > 0);
-    assert!(ingested.accepted >= SHARE.streams as u64, "up to its share it counts");
+    assert!(ingested.accepted >= SHARE.streams as u64, "samples are accepted up to the quota");
     let mut batch = Batch::default();
     batch.push(&of(source("quiet"), "depth"), level(ahead - 1, 5));
-    assert_eq!(monitor.ingest(&batch, STARTED_AT).accepted, 1, "there is room for others");
-    let closed = monitor.close(window(1)).expect("it is open");
+    assert_eq!(monitor.ingest(&batch, STARTED_AT).accepted, 1, "other sources still have capacity");
+    let closed = monitor.close(window(1)).expect("the window is open");
     let sources = BTreeSet::from([source("loud")]);
     assert_eq!(closed.unseen, Unseen { sources, ..Unseen::default() });
     assert!(closed.summary.series.contains_key(&of(source("quiet"), "depth")));
@@ -122,7 +126,7 @@ fn one_source_too_many_without_a_share_marks_all_that_have_none() {
     batch.push(&of(source("quiet"), "depth"), level(5_000, 5));
     let ingested = monitor.ingest(&batch, STARTED_AT);
     assert_eq!(ingested.rejected, [(Reason::TooManySources, 1)].into());
-    let closed = monitor.close(window(0)).expect("it is open");
+    let closed = monitor.close(window(0)).expect("the window is open");
     assert_eq!(closed.unseen, Unseen { others: true, ..Unseen::default() });
 }
 
@@ -139,7 +143,7 @@ fn identities_of_invented_sources_have_a_bound_together() {
         refused +=
             monitor.ingest(&batch, STARTED_AT).rejected.get(&Reason::TooManySources).copied().unwrap_or(0);
     }
-    assert!((8_000..9_000).contains(&refused), "{refused}: 40 MiB are room for some 11,700");
+    assert!((8_000..9_000).contains(&refused), "{refused}: 40 MiB holds about 11,700 identities");
     let mut batch = Batch::default();
     batch.push(&of(source("quiet"), "depth"), level(5_000, 5));
     assert_eq!(monitor.ingest(&batch, STARTED_AT).accepted, 1);
@@ -155,15 +159,18 @@ fn a_source_that_policies_name_later_takes_what_is_known_of_it_along() {
     };
     let mut monitor = Monitor::new(parameters(), STARTED_AT);
     post(&mut monitor, 0, 3);
-    assert_eq!(rise(&monitor.close(window(0)).expect("it is open"), &key), Some(3));
+    assert_eq!(rise(&monitor.close(window(0)).expect("the window is open"), &key), Some(3));
     post(&mut monitor, 1, 5);
     monitor.note_gap_of_others(STARTED_AT.plus(WINDOW), STARTED_AT.plus(WINDOW));
     monitor.name_sources([key.source.clone()].into());
-    let closed = monitor.close(window(1)).expect("it is open");
+    let closed = monitor.close(window(1)).expect("the window is open");
     assert_eq!(rise(&closed, &key), Some(2), "neither its stream nor its open window is lost");
-    assert!(closed.unseen.sources.contains(&key.source), "what was missed may have been its own");
+    assert!(
+        closed.unseen.sources.contains(&key.source),
+        "the shared partition's loss may have affected this source"
+    );
     post(&mut monitor, 2, 9);
-    assert_eq!(rise(&monitor.close(window(2)).expect("it is open"), &key), Some(4));
+    assert_eq!(rise(&monitor.close(window(2)).expect("the window is open"), &key), Some(4));
     assert_eq!((monitor.series_count(), monitor.stream_count()), (1, 1));
 }
 
@@ -206,7 +213,8 @@ fn said(steps: &[Step], parameters: MonitorParameters) -> Vec<(WindowSummary, Un
                 monitor.ingest(&batch, STARTED_AT.plus(WINDOW.times(offset)));
             }
             Step::Close => {
-                let Closed { mut summary, mut unseen, .. } = monitor.close(window(offset)).expect("in order");
+                let Closed { mut summary, mut unseen, .. } =
+                    monitor.close(window(offset)).expect("windows close in order");
                 summary.series.retain(|key, _| OTHERS.contains(&key.source.as_str()));
                 // Ignore the losses of the remaining sources and of the shared partition, which do not affect
                 // `a` and `b`.
@@ -237,5 +245,5 @@ fn under_rules_1_a_source_above_its_share_marks_nothing() {
     let parameters = MonitorParameters { rules: Rules::One, share: SHARE, ..parameters() };
     let mut monitor = naming(parameters, &["loud"]);
     assert!(!monitor.ingest(&flood(5_000), STARTED_AT).rejected.is_empty());
-    assert!(monitor.close(window(0)).expect("it is open").unseen.is_empty());
+    assert!(monitor.close(window(0)).expect("the window is open").unseen.is_empty());
 }

@@ -19,9 +19,9 @@ fn planned() -> Planned {
 fn from_its_bundle_alone_a_plan_is_computed_again_to_the_byte() {
     let planned = planned();
     let bytes = planned.bundle.as_deref().expect("it planned");
-    let bundle = EvidenceBundle::from_bytes(bytes).expect("it is one");
-    assert_eq!(bundle.digest(), Digest::of(bytes), "one encoding");
-    assert_eq!(bundle.digest(), planned.plans[0].evidence, "the plan names it");
+    let bundle = EvidenceBundle::from_bytes(bytes).expect("the bundle is valid");
+    assert_eq!(bundle.digest(), Digest::of(bytes), "the encoding is canonical");
+    assert_eq!(bundle.digest(), planned.plans[0].evidence, "the plan refers to the bundle");
     let again = bundle.replay();
     assert_eq!(again.plans[0].to_bytes(), planned.plans[0].to_bytes());
     assert_eq!(again, planned);

@@ -83,7 +83,11 @@ fn a_plan_with_states_that_do_not_fit_is_refused() {
     let paused = DesiredState::Paused {};
     refuses(vec![
         ("a pool cannot be paused", Box::new(move |plan| plan.desired = paused), vec![Kind]),
-        ("nor roll back to it", Box::new(move |plan| plan.rollback = paused), vec![Kind, Rollback]),
+        (
+            "a pool cannot roll back to paused",
+            Box::new(move |plan| plan.rollback = paused),
+            vec![Kind, Rollback],
+        ),
         ("nothing changes", Box::new(|plan| plan.desired = slots(3)), vec![Precondition]),
         (
             "another present state",
@@ -94,10 +98,14 @@ fn a_plan_with_states_that_do_not_fit_is_refused() {
             vec![Precondition],
         ),
         ("below the bounds", Box::new(|plan| plan.desired = slots(1)), vec![Bounds]),
-        ("above them, by too much", Box::new(|plan| plan.desired = slots(11)), vec![Bounds, Step]),
-        ("at the largest step and one more", Box::new(|plan| plan.desired = slots(8)), vec![Step]),
+        (
+            "above the bounds and the maximum step",
+            Box::new(|plan| plan.desired = slots(11)),
+            vec![Bounds, Step],
+        ),
+        ("one more than the maximum step", Box::new(|plan| plan.desired = slots(8)), vec![Step]),
         ("the rollback goes elsewhere", Box::new(|plan| plan.rollback = slots(4)), vec![Rollback]),
-        ("and out of bounds", Box::new(|plan| plan.rollback = slots(11)), vec![Bounds, Rollback]),
+        ("the rollback is out of bounds", Box::new(|plan| plan.rollback = slots(11)), vec![Bounds, Rollback]),
     ]);
 }
 
@@ -115,11 +123,19 @@ fn a_retry_of_other_failures_is_refused() {
     assert_eq!((good.desired, check(&good, &snapshot)), (retried(100, 0), Ok(())));
     let rows: Vec<(&str, Break, Vec<Violation>)> = vec![
         ("covered by the last one", Box::new(move |plan| plan.desired = retried(101, 0)), vec![Step]),
-        ("from before the reach", Box::new(move |plan| plan.desired = retried(601, 0)), vec![Bounds, Step]),
+        (
+            "starts before the retry horizon",
+            Box::new(move |plan| plan.desired = retried(601, 0)),
+            vec![Bounds, Step],
+        ),
         ("not up to now", Box::new(move |plan| plan.desired = retried(100, 1)), vec![Bounds]),
-        ("an empty span", Box::new(move |plan| plan.desired = retried(0, 0)), vec![Bounds]),
+        ("an empty period", Box::new(move |plan| plan.desired = retried(0, 0)), vec![Bounds]),
         ("slots", Box::new(|plan| plan.desired = slots(3)), vec![Kind]),
-        ("another way back", Box::new(move |plan| plan.rollback = retried(400, 200)), vec![Rollback]),
+        (
+            "a different rollback state",
+            Box::new(move |plan| plan.rollback = retried(400, 200)),
+            vec![Rollback],
+        ),
         (
             "more tasks",
             Box::new(|plan| plan.limits = Limits::Tasks { most: 21, within: Millis::from_secs(600) }),
@@ -194,7 +210,7 @@ fn a_plan_for_a_number_a_choice_or_people_is_held_to_its_own_bounds() {
             state.records.insert("asks".to_owned(), record);
         }
         let expected = if change == Change::Notify { Err(vec![Notice]) } else { Ok(()) };
-        assert_eq!(check(&good, &known), expected, "people were told");
+        assert_eq!(check(&good, &known), expected, "the symptom was already notified");
     }
 }
 
@@ -236,7 +252,11 @@ fn a_plan_with_other_terms_than_its_policys_is_refused() {
             Box::new(move |plan| plan.expires_at = issued.plus(Millis::new(24 * 60 * 60 * 1000 + 1))),
             vec![Expiry],
         ),
-        ("from later on", Box::new(move |plan| plan.not_before = issued.plus(Millis::new(1))), vec![Expiry]),
+        (
+            "not valid until later",
+            Box::new(move |plan| plan.not_before = issued.plus(Millis::new(1))),
+            vec![Expiry],
+        ),
         ("judged at once", Box::new(move |plan| plan.verify.by = issued), vec![Verification]),
         (
             "wider limits",
@@ -271,8 +291,8 @@ fn a_plan_that_the_snapshot_does_not_allow_is_refused() {
             }),
             vec![Violation::Order],
         ),
-        ("the target rests", planned_before(&[(59, "other")]), vec![Violation::Cooldown]),
-        ("the policy rests", planned_before(&[(299, "backlog")]), vec![Violation::Policy]),
+        ("the target is in cooldown", planned_before(&[(59, "other")]), vec![Violation::Cooldown]),
+        ("the policy is in cooldown", planned_before(&[(299, "backlog")]), vec![Violation::Policy]),
         (
             "the hour's plans are used up",
             planned_before(&[(3599, "a"), (2000, "a"), (1000, "a")]),
@@ -312,7 +332,7 @@ fn a_plan_above_low_risk_needs_its_witness_and_its_approvals() {
         ("of another risk", |_, plan, _| plan.risk = Risk::Medium, vec![Violation::Policy]),
         ("of low risk", |_, plan, _| plan.risk = Risk::Low, vec![Violation::Policy]),
         ("of one owner", |genesis, _, _| genesis.sources[0].owner = owner(1), vec![Violation::Shadow]),
-        ("of nobody", |genesis, _, _| genesis.sources.clear(), vec![Violation::Shadow]),
+        ("sources without an owner", |genesis, _, _| genesis.sources.clear(), vec![Violation::Shadow]),
         ("without a witness", |genesis, _, _| acts(genesis).witnesses.clear(), vec![Violation::Shadow]),
         ("not found", |_, _, findings| findings.truncate(1), vec![Violation::Witness]),
         ("not sure", |_, _, findings| findings[1].symptom = Symptom::Unconfirmed, vec![Violation::Witness]),
@@ -349,7 +369,7 @@ fn a_plan_above_low_risk_needs_its_witness_and_its_approvals() {
     let planned = plan(&snapshot, &findings);
     snapshot.awaiting.insert(id("pool"), NOW);
     let overtakes = super::check(&planned.plans[0], &snapshot, &findings);
-    assert_eq!(overtakes, Err(vec![Violation::Approvals]), "another one waits");
+    assert_eq!(overtakes, Err(vec![Violation::Approvals]), "another plan awaits approval");
 }
 
 fn acts(genesis: &mut Genesis) -> &mut Action {
@@ -375,9 +395,9 @@ fn a_plan_that_its_policys_controls_forbid_is_refused() {
         ("past its own step", Controls { max_step: Some(2), ..acting }, 6, Err(vec![Violation::PolicyStep])),
         ("at its own step down", Controls { max_step: Some(1), ..acting }, 2, Ok(())),
         ("paused up", Controls { up: PAUSED, ..acting }, 6, Err(vec![Violation::Direction])),
-        ("paused up, and down it goes", Controls { up: PAUSED, ..acting }, 2, Ok(())),
+        ("paused up, moving down", Controls { up: PAUSED, ..acting }, 2, Ok(())),
         ("paused down", Controls { down: PAUSED, ..acting }, 2, Err(vec![Violation::Direction])),
-        ("paused down, and up it goes", Controls { down: PAUSED, ..acting }, 6, Ok(())),
+        ("paused down, moving up", Controls { down: PAUSED, ..acting }, 6, Ok(())),
         ("a new policy", Controls::default(), 6, Err(vec![Violation::Shadow])),
     ];
     for (what, controls, to, expected) in rows {
@@ -417,18 +437,32 @@ fn a_plan_beyond_what_its_policy_may_in_an_hour_is_refused() {
             2,
             Err(vec![Violation::PolicySlots]),
         ),
-        ("turns", Controls { up: after(901), ..acting }, down, 0, 6, Err(vec![Violation::Reversal])),
-        ("turns later", Controls { up: after(900), ..acting }, down, 0, 6, Ok(())),
-        ("turns down", Controls { down: after(901), ..acting }, up, 0, 2, Err(vec![Violation::Reversal])),
         (
-            "its one plan",
+            "reverses too soon",
+            Controls { up: after(901), ..acting },
+            down,
+            0,
+            6,
+            Err(vec![Violation::Reversal]),
+        ),
+        ("reverses after the delay", Controls { up: after(900), ..acting }, down, 0, 6, Ok(())),
+        (
+            "reverses downwards too soon",
+            Controls { down: after(901), ..acting },
+            up,
+            0,
+            2,
+            Err(vec![Violation::Reversal]),
+        ),
+        (
+            "a limit of one plan per hour",
             Controls { plans_per_hour: Some(1), ..acting },
             up,
             0,
             6,
             Err(vec![Violation::PolicyBudget]),
         ),
-        ("its second", Controls { plans_per_hour: Some(2), ..acting }, up, 0, 6, Ok(())),
+        ("a limit of two plans per hour", Controls { plans_per_hour: Some(2), ..acting }, up, 0, 6, Ok(())),
         ("failed once", acting, up, 1, 6, Ok(())),
         ("failed twice", acting, up, 2, 6, Err(vec![Violation::Policy])),
         ("failed four times", acting, none, 4, 6, Err(vec![Violation::PolicyBudget])),
@@ -471,9 +505,9 @@ fn a_plan_for_which_nothing_was_found_is_refused() {
         ("nothing", None, false),
         ("its symptom", Some(finding("backlog", Symptom::Threshold)), true),
         ("another policy's", Some(finding("other", Symptom::Threshold)), false),
-        ("what is disputed", Some(finding("backlog", Symptom::Disputed)), false),
-        ("that it is blind", Some(finding("backlog", Symptom::Blind)), false),
-        ("what was", Some(earlier), false),
+        ("a disputed finding", Some(finding("backlog", Symptom::Disputed)), false),
+        ("a blind finding", Some(finding("backlog", Symptom::Blind)), false),
+        ("a finding from an earlier window", Some(earlier), false),
     ];
     for (what, found, holds) in rows {
         let expected = if holds { Ok(()) } else { Err(vec![Violation::Unfounded]) };
@@ -504,7 +538,7 @@ fn a_plan_that_says_that_it_takes_back_must_take_back_the_one_that_failed() {
     // Each row has the failed plan, the rollback, and whether the checker accepts it ten seconds after the
     // failed plan.
     let rows = [
-        ("the way back", Some(failed.clone()), back.clone(), true),
+        ("a valid rollback", Some(failed.clone()), back.clone(), true),
         ("nothing failed", None, back.clone(), false),
         ("another policy's", Some(other), back.clone(), false),
         ("from elsewhere", Some(away), back.clone(), false),
@@ -527,5 +561,9 @@ fn a_plan_that_says_that_it_takes_back_must_take_back_the_one_that_failed() {
     for target in snapshot.targets.values_mut() {
         target.failed = Some(FailedPlan { policy, made: slots(3), back: slots(2) });
     }
-    assert_eq!(check(&plan, &snapshot), Err(vec![Violation::TakesBack]), "the policy keeps what it did");
+    assert_eq!(
+        check(&plan, &snapshot),
+        Err(vec![Violation::TakesBack]),
+        "the policy does not allow rollbacks"
+    );
 }

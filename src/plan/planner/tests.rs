@@ -232,7 +232,12 @@ fn above_low_risk_a_policy_acts_on_the_word_of_two_owners() {
             Some(Symptom::Absence),
             unwitnessed(),
         ),
-        ("of nobody", |genesis| genesis.sources.truncate(1), Some(Symptom::Absence), unwitnessed()),
+        (
+            "a source without an owner",
+            |genesis| genesis.sources.truncate(1),
+            Some(Symptom::Absence),
+            unwitnessed(),
+        ),
         (
             "of one owner, at low risk",
             |genesis| {
@@ -418,7 +423,7 @@ fn a_policys_controls_hold_it_back() {
     // expected decision.
     let rows = [
         ("shadow advises", add(3), shadow, advised(slots(3), slots(6), None)),
-        ("and is clamped", set(9), shadow, advised(slots(3), slots(7), Some(Limit::TargetStep))),
+        ("advice is clamped", set(9), shadow, advised(slots(3), slots(7), Some(Limit::TargetStep))),
         (
             "its own step",
             set(9),
@@ -426,7 +431,7 @@ fn a_policys_controls_hold_it_back() {
             fired(slots(3), slots(5), Some(Limit::PolicyStep)),
         ),
         (
-            "not past the target's",
+            "the target's step still applies",
             set(9),
             Controls { max_step: Some(9), ..acting },
             fired(slots(3), slots(7), Some(Limit::TargetStep)),

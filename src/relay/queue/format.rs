@@ -179,8 +179,9 @@ pub(super) fn encode_record<T: BorshSerialize>(
     bytes.resize(start + RECORD_HEAD_BYTES, 0);
     payload.serialize(bytes).expect("writing to memory does not fail");
     let payload = &bytes[start + RECORD_HEAD_BYTES..];
-    let payload_bytes = u32::try_from(payload.len()).expect("whoever appends keeps to the bounds");
-    let payload_check = salt.digest(b'p', payload).as_bytes()[..16].try_into().expect("16 are 16");
+    let payload_bytes = u32::try_from(payload.len()).expect("callers enforce the payload size limit");
+    let payload_check =
+        salt.digest(b'p', payload).as_bytes()[..16].try_into().expect("the slice has 16 bytes");
     let head = RecordHead { kind, payload_bytes, sequence, at, payload_check };
     let mut covered = RECORD_MAGIC.to_vec();
     head.serialize(&mut covered).expect("writing to memory does not fail");

@@ -37,7 +37,7 @@ pub struct Recovery {
 
 /// A corrupt or unreadable range of a queue file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{file}: {bytes} bytes from byte {offset} on cannot be read")]
+#[error("{file}: cannot read {bytes} bytes at offset {offset}")]
 pub struct Damage {
     /// The name of the file.
     pub file: String,
@@ -55,8 +55,8 @@ pub enum OpenError {
     Disk(#[from] DiskError),
     /// A different version of quorate wrote the queue.
     #[error(
-        "{file} has format version {version}, which this program does not know: start the version of quorate \
-         that wrote it until the queue is empty, or give this one another folder with --queue"
+        "{file} has format version {version}, which this version does not support: start the version \
+         of quorate that wrote it until the queue is empty, or choose another directory with --queue"
     )]
     Version {
         /// The name of the segment file.

@@ -83,6 +83,10 @@ mod tests {
         let much_later = later.plus(Millis::new(1));
         assert_eq!(speakers.place_of(&invented(9_999), much_later), Speaker::default());
         let at_last = later.plus(SILENCE).plus(Millis::new(1));
-        assert_eq!(speakers.place_of(&invented(9_999), at_last), invented(9_999), "the silent make room");
+        assert_eq!(
+            speakers.place_of(&invented(9_999), at_last),
+            invented(9_999),
+            "an idle client loses its slot"
+        );
     }
 }

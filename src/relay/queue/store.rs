@@ -310,7 +310,7 @@ impl<D: Disk> Queue<D> {
     }
 
     fn current(&self) -> &Segment {
-        self.segments.back().expect("a queue that is not broken has begun a segment")
+        self.segments.back().expect("a writable queue has an open segment")
     }
 
     /// Appends a batch to the newest segment and syncs it, then makes its bodies visible to senders.
@@ -327,7 +327,7 @@ impl<D: Disk> Queue<D> {
         let file = file_name(self.current().number);
         self.disk.append(&file, &bytes)?;
         self.disk.sync(&file)?;
-        let current = self.segments.back_mut().expect("it was there");
+        let current = self.segments.back_mut().expect("the current segment exists");
         current.end += bytes.len() as u64;
         for (speaker, body) in &bodies {
             current.add(speaker, *body, is_again);

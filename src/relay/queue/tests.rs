@@ -109,10 +109,10 @@ fn each_lane_gets_every_body_in_order_and_what_all_have_is_removed() {
         first.push(taken.kept.clone());
     }
     assert_eq!(first, all);
-    assert!(disk.names().len() > 5, "the other lane needs them all");
+    assert!(disk.names().len() > 5, "the other replica still needs all segments");
     let second = take(&mut queue, 1, usize::MAX);
     assert_eq!(bodies(second.clone()), all);
-    assert_eq!(queue.status().lanes[1].lag.bodies, 40, "what is held and not settled still waits");
+    assert_eq!(queue.status().lanes[1].lag.bodies, 40, "unsettled bodies count as lag");
     settle(&mut queue, 1, &second);
     queue.tick(NOW);
     assert_eq!(disk.names().len(), 1);
@@ -181,7 +181,7 @@ fn a_disk_that_fails_at_any_operation_and_a_crash_lose_nothing_that_was_acknowle
                 assert_eq!(queue.is_broken(), queue.status().broken.is_some());
                 if number % 3 == 2 {
                     queue.tick(NOW);
-                    assert!(!queue.is_broken(), "there is room again");
+                    assert!(!queue.is_broken(), "the queue is writable again");
                 }
             }
             assert!(refused <= 3, "a failure ends at the next tick");
@@ -333,7 +333,7 @@ fn a_sector_that_cannot_be_read_costs_the_bodies_in_it_is_told_and_stops_no_lane
         settle(&mut queue, lane, &taken);
         given.push(bodies(taken));
     }
-    assert_eq!(given[0], given[1], "the second lane did not wait again");
+    assert_eq!(given[0], given[1], "the second replica skips the sector without retrying");
     assert_eq!((given[0].first(), given[0].last()), (Some(&long_body(0)), Some(&long_body(59))));
     let status = queue.status();
     assert!(status.read_failures >= 3, "{status:?}");
@@ -348,7 +348,7 @@ fn a_disk_that_can_read_nothing_for_a_while_loses_nothing() {
     let (disk, mut queue, _) = scratchable();
     disk.is_away.set(true);
     for _ in 0..10 {
-        queue.take(0, anything(usize::MAX, u64::MAX), NOW).expect_err("it is away");
+        queue.take(0, anything(usize::MAX, u64::MAX), NOW).expect_err("the disk is unavailable");
     }
     assert!(matches!(Queue::open(disk.clone(), config(LARGE)), Err(OpenError::Disk(_))));
     disk.is_away.set(false);
@@ -364,7 +364,8 @@ fn a_sector_that_cannot_be_read_stops_no_start() {
         let (disk, queue, file) = scratchable();
         drop(queue);
         disk.scratches.borrow_mut().push((file.clone(), at..at + 1));
-        let (mut queue, recovery) = Queue::open(disk.clone(), config(LARGE)).expect("damage stops no start");
+        let (mut queue, recovery) =
+            Queue::open(disk.clone(), config(LARGE)).expect("damage does not prevent startup");
         let tries = (0..3).filter_map(|_| queue.take(0, anything(usize::MAX, u64::MAX), NOW).ok());
         let taken: Vec<Taken> = tries.flatten().collect();
         assert!(left.contains(&taken.len()), "{at}: {}", taken.len());
@@ -425,7 +426,7 @@ fn a_full_queue_drops_the_oldest_and_counts_it_for_those_who_lack_it() {
         assert!(queue.status().bytes <= SMALL, "{:?}", queue.status());
     }
     let status = queue.status();
-    let [keen, away] = &status.lanes[..] else { panic!("two lanes") };
+    let [keen, away] = &status.lanes[..] else { panic!("expected two replicas") };
     assert_eq!((sent, keen.sent, keen.dropped.total(), keen.lag.bodies), (400, 400, 0, 0));
     assert!(away.dropped.bytes > 100, "{away:?}");
     assert_eq!(away.dropped.bytes + away.lag.bodies, 400);
@@ -445,7 +446,7 @@ fn what_is_too_old_is_dropped_and_counted_whether_or_not_anybody_asks() {
     let files = disk.names().len();
     let too_late = NOW.plus(Millis::from_secs(601));
     queue.tick(too_late);
-    assert!(disk.names().len() < files, "whole segments went");
+    assert!(disk.names().len() < files, "whole segments were deleted");
     let dropped = queue.status().lanes[0].dropped.age;
     assert!(dropped > 0);
     let taken = queue.take(0, anything(usize::MAX, u64::MAX), too_late).expect("the disk works");
@@ -582,9 +583,9 @@ fn through_any_history_of_failures_and_crashes_every_lane_is_given_what_was_ackn
             let given = bodies(take(&mut queue, lane, usize::MAX));
             let lost: Vec<&Kept> =
                 acknowledged.iter().filter(|body| !settled.contains(body) && !given.contains(body)).collect();
-            assert!(lost.is_empty(), "seed {seed}, lane {lane}: {lost:?}");
+            assert!(lost.is_empty(), "seed {seed}, replica {lane}: {lost:?}");
             let dropped = queue.status().lanes[lane].dropped;
-            assert_eq!(dropped.total(), 0, "seed {seed}, lane {lane}: {dropped:?} {recovery:?}");
+            assert_eq!(dropped.total(), 0, "seed {seed}, replica {lane}: {dropped:?} {recovery:?}");
         }
     }
 }
@@ -703,8 +704,8 @@ fn after_a_restart_speakers_are_known_and_what_a_stuck_one_holds_up_is_not_sent_
         let lag = again.status().lanes[lane].lag.bodies;
         let given = take(&mut again, lane, usize::MAX);
         assert_eq!(lag, given.len() as u64);
-        assert_eq!(of_speaker(&given, QUIET), all_of(QUIET, first..30), "lane {lane}");
-        assert_eq!(of_speaker(&given, LOUD), all_of(LOUD, 0..30), "lane {lane}");
+        assert_eq!(of_speaker(&given, QUIET), all_of(QUIET, first..30), "replica {lane}");
+        assert_eq!(of_speaker(&given, LOUD), all_of(LOUD, 0..30), "replica {lane}");
     }
 }
 
@@ -723,11 +724,7 @@ fn a_full_queue_costs_whoever_fills_it_and_nobody_else() {
         sent.extend(taken);
         assert!(queue.status().bytes <= ROOMY, "{:?}", queue.status());
     }
-    assert_eq!(
-        of_speaker(&sent, QUIET),
-        all_of(QUIET, 0..15),
-        "the replica that is there gets all of them once"
-    );
+    assert_eq!(of_speaker(&sent, QUIET), all_of(QUIET, 0..15), "the healthy replica gets each body once");
     assert_eq!(of_speaker(&sent, LOUD), all_of(LOUD, 0..600));
     queue.tick(NOW);
     let away = queue.status().lanes[1];

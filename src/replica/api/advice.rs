@@ -17,7 +17,7 @@ pub(super) fn router() -> Router<AgentApi> {
 
 #[cfg(test)]
 pub(super) fn describe(document: &mut super::Description) {
-    let operation = document.get("/v1/advice", "What policies in shadow would have done");
+    let operation = document.get("/v1/advice", "The actions that policies in shadow mode would have taken");
     operation.json::<AllAdvice>(200, "The newest advice of each policy, certified by a quorum");
 }
 

@@ -29,7 +29,7 @@ pub(super) fn router() -> Router<AgentApi> {
 pub(super) fn describe(document: &mut super::Description) {
     document
         .get("/v1/bundles/{digest}", "The evidence that a plan was derived from")
-        .part::<Digest>("digest", "The plan's `evidence`")
+        .part::<Digest>("digest", "The digest in the plan's `evidence` field")
         .answers(
             200,
             "The bundle, whose SHA-256 is the digest",
@@ -51,7 +51,9 @@ async fn bundle(
     let found = match (in_memory, archive) {
         (Some(bundle), _) => Ok(Bytes::from_owner(bundle)),
         (None, Some(Extension(archive))) => match archive.bundle(digest).await {
-            Ok(stored) => stored.map(Bytes::from).ok_or_else(|| "its database does not have it".to_owned()),
+            Ok(stored) => {
+                stored.map(Bytes::from).ok_or_else(|| "the bundle is not in its database".to_owned())
+            }
             Err(error) => Err(format!("cannot read its database: {}", with_causes(&error))),
         },
         (None, None) => Err("it has no database".to_owned()),

@@ -25,26 +25,28 @@ pub(super) fn describe(document: &mut super::Description) {
     document
         .get(
             "/v1/replicas",
-            "Standing, patterns and responses of all replicas, who hears whom, and the threat level",
+            "The standing, misbehaviour patterns and responses of all replicas, the connectivity \
+             between them, and the threat level",
         )
-        .json::<Overview>(200, "As of the newest closed window")
-        .refuses(&[(404, "The cluster goes by rules 1")]);
+        .json::<Overview>(200, "The overview as of the newest closed window")
+        .refuses(&[(404, "The cluster runs rules 1, which do not track conduct")]);
     document
-        .get("/v1/replicas/{replica}/case", "Everything that is observed and proven of one replica")
-        .part::<ReplicaIndex>("replica", "Its name, such as `r2`")
+        .get("/v1/replicas/{replica}/case", "All observed and proven misbehaviour of one replica")
+        .part::<ReplicaIndex>("replica", "The replica's name, such as `r2`")
         .json::<Envelope>(
             200,
-            "The case with this replica's signature; `quorate replica show --out` gathers f+1",
+            "The case, signed by this replica. `quorate replica show --out` collects f+1 signatures",
         )
         .refuses(&[
             (400, "The name is malformed"),
-            (404, "There is no such replica, or the cluster goes by rules 1"),
+            (404, "The replica does not exist, or the cluster runs rules 1"),
         ]);
 }
 
 impl AgentApi {
     pub(super) fn conduct(&self) -> Result<Arc<Conduct>, ApiError> {
-        let why = "this cluster goes by rules 1, which know no conduct: begin an epoch with rules 2, see docs/upgrade.md";
+        let why = "this cluster runs rules 1, which do not track conduct: start an epoch with rules 2, see \
+             docs/upgrade.md";
         self.conduct.borrow().clone().ok_or_else(|| ApiError::NotFound(why.to_owned()))
     }
 }

@@ -26,12 +26,13 @@ pub(super) fn describe(document: &mut super::Description) {
     document
         .get("/v1/heads", "The newest certified head of each shard")
         .note(
-            "To wait for many shards at once, send the header `quorate-heads-after` with a number for each shard from 0 on, \
-             such as `41,17,0`: only these shards' heads above these numbers are news. Agents send the header `quorate-rules` \
-             with the number of the newest rules that they can follow.",
+            "To long-poll many shards at once, send the header `quorate-heads-after` with one head \
+             number per shard, starting at shard 0, such as `41,17,0`. The response then contains only \
+             those shards' heads with higher numbers. Agents also send the header `quorate-rules` with \
+             the newest rules version that they support.",
         )
         .query::<Parameters>()
-        .json::<Heads>(200, "The heads by shard; none without news")
+        .json::<Heads>(200, "The heads, ordered by shard. Empty if there is no newer head")
         .refuses(&[(400, "A parameter is unknown or malformed")]);
 }
 
@@ -73,8 +74,9 @@ fn known_heads(header: &HeaderValue) -> Result<BTreeMap<Shard, HeadNumber>, ApiE
     let numbers = header.to_str().unwrap_or_default().split(',').zip(0..=u16::MAX);
     let known = numbers
         .map(|(number, shard)| Some((Shard::new(shard), HeadNumber::new(number.trim().parse().ok()?))));
-    let wrong =
-        || ApiError::BadRequest(format!("{HEADS_HEADER} takes a number for each shard, such as 41,17,0"));
+    let wrong = || {
+        ApiError::BadRequest(format!("{HEADS_HEADER} must list one head number per shard, such as 41,17,0"))
+    };
     known.collect::<Option<_>>().ok_or_else(wrong)
 }
 

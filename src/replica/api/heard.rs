@@ -236,7 +236,7 @@ mod tests {
         assert_eq!(
             since("airflow/pool", None, 61_000),
             Some(UnixMillis::new(1_000)),
-            "this one has said its name"
+            "an anonymous request does not count for an agent that sent its name"
         );
     }
 

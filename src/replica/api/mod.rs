@@ -185,7 +185,7 @@ impl IntoResponse for ApiError {
             Self::Conflict(error) => answer(StatusCode::CONFLICT, error),
             Self::Busy => unavailable("too many commands are waiting to be ordered; try again"),
             Self::TooMany(error) => later(StatusCode::TOO_MANY_REQUESTS, error),
-            Self::Stopping => unavailable("this replica is stopping; ask another"),
+            Self::Stopping => unavailable("this replica is shutting down; try another replica"),
         }
     }
 }
@@ -205,7 +205,10 @@ impl From<PathRejection> for ApiError {
 impl From<BytesRejection> for ApiError {
     fn from(rejection: BytesRejection) -> Self {
         if rejection.status() == StatusCode::PAYLOAD_TOO_LARGE {
-            Self::TooLarge(format!("a document has at most {} bytes", quorate_types::MAX_ENVELOPE_BYTES))
+            Self::TooLarge(format!(
+                "the document exceeds the limit of {} bytes",
+                quorate_types::MAX_ENVELOPE_BYTES
+            ))
         } else {
             Self::BadRequest(rejection.body_text())
         }

@@ -57,9 +57,8 @@ async fn document(
     let found = log.iter().find(is_asked_for).map(|proven| proven.proof.evidence.clone());
     // Evidence that the fold has logged always passes verification.
     let verified = found.and_then(|evidence| VerifiedEvidence::verify(evidence, committee).ok());
-    let verified = verified.ok_or_else(|| {
-        ApiError::NotFound(format!("no evidence {digest} is logged, as far as this replica knows"))
-    })?;
+    let verified = verified
+        .ok_or_else(|| ApiError::NotFound(format!("evidence {digest} is not in this replica's log")))?;
     Ok(([(header::CONTENT_TYPE, EVIDENCE_TYPE)], verified.to_json()).into_response())
 }
 
@@ -78,7 +77,8 @@ mod tests {
         let mut replica = Replica::new();
         assert_eq!(replica.get("/v1/evidence").await, (StatusCode::OK, json!({"evidence": []})));
         let evidence = double_report(2);
-        let digest = VerifiedEvidence::verify(evidence.clone(), &committee()).expect("it is").digest();
+        let digest =
+            VerifiedEvidence::verify(evidence.clone(), &committee()).expect("the evidence is valid").digest();
         replica.prove(evidence);
         let (status, body) = replica.get("/v1/evidence").await;
         assert_eq!(status, StatusCode::OK);

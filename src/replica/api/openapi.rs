@@ -24,7 +24,11 @@ pub(super) fn router() -> Router {
 #[cfg(test)]
 fn describe(document: &mut super::Description) {
     let json = serde_json::json!({"application/json": {}});
-    document.get("/v1/openapi.json", "This document").answers(200, "`quorate api` prints the same", json);
+    document.get("/v1/openapi.json", "This OpenAPI document").answers(
+        200,
+        "The same document that `quorate api` prints",
+        json,
+    );
 }
 
 async fn answer() -> Response {

@@ -39,25 +39,29 @@ pub(super) fn describe(document: &mut super::Description) {
     document
         .post("/v1/operator-requests", "Post an operator's request")
         .takes_json::<quorate_types::Envelope>("The signed request")
-        .json::<RequestOutcome>(200, "It was ordered before: what became of it")
-        .json::<Queued>(202, "It waits to be ordered: ask what becomes of it by its digest")
+        .json::<RequestOutcome>(200, "The request was already ordered. The body is its outcome")
+        .json::<Queued>(202, "The request is queued for ordering. Use its digest to poll for the outcome")
         .refuses(&[
             (400, "The request is malformed"),
-            (403, "the signature does not verify, or the operator may not ask for this"),
+            (403, "the signature is invalid, or the operator is not permitted to make this request"),
             (404, "There is no such target"),
-            (409, "The committed state contradicts it"),
-            (413, "It is too large"),
-            (429, "Too many requests of this key wait: send it again after `Retry-After`"),
-            (503, "There is no room, or the replica stops: send it again after `Retry-After`, or to another"),
+            (409, "The request conflicts with the committed state"),
+            (413, "The request is too large"),
+            (429, "This key has too many pending requests: retry after `Retry-After`"),
+            (
+                503,
+                "The queue is full, or the replica is shutting down: retry after `Retry-After`, or use \
+                 another replica",
+            ),
         ]);
     document
-        .get("/v1/operator-requests/{digest}", "What became of an operator's request")
+        .get("/v1/operator-requests/{digest}", "The outcome of an operator's request")
         .part::<Digest>("digest", "SHA-256 of the request's body")
         .query::<Parameters>()
-        .json::<RequestOutcome>(200, "It was ordered")
+        .json::<RequestOutcome>(200, "The request was ordered. The body is its outcome")
         .refuses(&[
             (400, "The digest or a parameter is malformed"),
-            (404, "This replica has not seen it ordered"),
+            (404, "This replica has no record that the request was ordered"),
         ]);
 }
 
@@ -130,8 +134,9 @@ async fn outcome(
     let found = found.ok().and_then(Result::ok).and_then(|log| log.outcome(digest).cloned());
     found.map(Json).ok_or_else(|| {
         ApiError::NotFound(format!(
-            "this replica knows of no order of request {digest}: it waits, it was ordered nowhere, or it is older than the \
-             newest {OUTCOMES_KEPT} and what was ordered before this replica began"
+            "this replica has no outcome for request {digest}: it is still pending, was never ordered, \
+             is older than the newest {OUTCOMES_KEPT} requests, or was ordered before this replica \
+             started"
         ))
     })
 }
@@ -155,7 +160,7 @@ const fn reason(error: &OperatorRequestError) -> &'static str {
 fn not_verified(error: &OperatorRequestError) -> ApiError {
     match error {
         OperatorRequestError::Envelope(EnvelopeError::UnknownKey(key)) => ApiError::Refused(format!(
-            "key {key} is not an operator's: the root names the operators of this epoch"
+            "key {key} is not an operator's key: the root lists the operators of this epoch"
         )),
         OperatorRequestError::Envelope(EnvelopeError::TooLarge { .. }) => {
             ApiError::TooLarge(error.to_string())
@@ -289,7 +294,7 @@ mod tests {
         });
         assert_eq!(answer, (StatusCode::OK, expected.clone()));
         let again = replica.post("/v1/operator-requests", envelope).await;
-        assert_eq!(again, (StatusCode::OK, expected), "a copy is told what became of the first");
+        assert_eq!(again, (StatusCode::OK, expected), "a duplicate returns the outcome of the original");
         assert_eq!(replica.taken.len(), 1);
     }
 
@@ -317,7 +322,11 @@ mod tests {
             "/v1/operator-requests",
             signed(&request(1, OperatorAction::Stop { targets: these(), mode: StopMode::Revoked })),
         );
-        assert_eq!(older.await.0, StatusCode::CONFLICT, "another request with its counter is refused");
+        assert_eq!(
+            older.await.0,
+            StatusCode::CONFLICT,
+            "a different request with the same counter is rejected"
+        );
     }
 
     #[tokio::test]

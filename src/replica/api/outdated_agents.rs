@@ -26,9 +26,12 @@ pub(super) fn router() -> Router<AgentApi> {
 #[cfg(test)]
 pub(super) fn describe(document: &mut super::Description) {
     document
-        .get("/v1/outdated-agents", "The active agents that cannot follow some rules")
+        .get("/v1/outdated-agents", "The active agents that do not support a given rules version")
         .query::<Parameters>()
-        .json::<OutdatedAgents>(200, "Those that requested heads from this replica in the last 60 s")
+        .json::<OutdatedAgents>(
+            200,
+            "The outdated agents that requested heads from this replica in the last 60 s",
+        )
         .refuses(&[(400, "A parameter is malformed, or the rules are unknown")]);
 }
 

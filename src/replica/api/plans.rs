@@ -40,7 +40,8 @@ pub(super) fn describe(document: &mut super::Description) {
              may be missing, the response has the header `quorate-plans-unavailable: true`.",
         )
         .query::<Parameters>()
-        .json::<PlanPage>(200, "The plans, oldest first; none without news. Ask again after the last for more")
+        .json::<PlanPage>(200, "The plans, oldest first. Empty if there is no newer plan. For the next page, set `after` to \
+             the last plan's sequence number")
         .refuses(&[(400, "A parameter is missing, unknown or malformed"), (404, "There is no such target")]);
 }
 
@@ -92,7 +93,8 @@ async fn plans(
             Some(Extension(archive)) => read_older(&api, &archive, &target, range, &mut known).await,
             None => Err("this replica has no database".to_owned()),
         };
-        let lacking = || "this replica's database does not have them; ask another replica".to_owned();
+        let lacking =
+            || "this replica's database does not have the requested plans; try another replica".to_owned();
         reason = (!range.is_covered_by(&known)).then(|| read.err().unwrap_or_else(lacking));
     }
     if !is_present && known.is_empty() {

@@ -48,15 +48,17 @@ pub(super) fn router() -> Router<AgentApi> {
 
 #[cfg(test)]
 pub(super) fn describe(document: &mut super::Description) {
-    let operation = document.get("/v1/policies", "The policies in force, and who has signed for others");
-    operation.json::<ServedPolicies>(200, "Their text is a policy file");
+    let operation =
+        document.get("/v1/policies", "The policies in force, and the signatures on proposed changes");
+    operation.json::<ServedPolicies>(200, "The policies. `text` is a valid policy file");
     document
         .get("/v1/policies/text", "The same as `/v1/policies`, with the text in pages")
         .query::<Parameters>()
-        .json::<PoliciesPage>(200, "One page")
+        .json::<PoliciesPage>(200, "One page of the policy text")
         .refuses(&[(
             400,
-            "A parameter is unknown or malformed, or no character of the text starts at the offset",
+            "A parameter is unknown or malformed, or the offset is not at a character boundary in the \
+             text",
         )]);
 }
 
@@ -76,7 +78,9 @@ async fn page(
     let in_force = Arc::clone(&api.in_force.borrow());
     let operations = Arc::clone(&api.operations.borrow());
     let misplaced = || {
-        ApiError::BadRequest(format!("no character of the text starts at offset {offset}; start again at 0"))
+        ApiError::BadRequest(format!(
+            "offset {offset} is not at a character boundary in the policy text; start again at 0"
+        ))
     };
     let (text, next) = text_page(&in_force.text, offset).ok_or_else(misplaced)?;
     let status = PoliciesStatus::new(&in_force.genesis, &operations, &api.members.operators);
@@ -104,7 +108,7 @@ mod tests {
         let replica = Replica::new();
         let (status, body) = replica.get("/v1/policies").await;
         assert_eq!(status, StatusCode::OK);
-        let served: ServedPolicies = serde_json::from_value(body).expect("its own form");
+        let served: ServedPolicies = serde_json::from_value(body).expect("the response deserializes");
         let genesis = replica.api.in_force.borrow().genesis.clone();
         assert_eq!(genesis.policies, [finding_policy("waiting")]);
         let file = PolicyFile::parse("served", &served.text).expect("it is a policy file");

@@ -33,15 +33,19 @@ pub(super) fn describe(document: &mut super::Description) {
     document
         .post("/v1/receipts", "Post an agent's receipt")
         .takes_json::<quorate_types::Envelope>("The signed receipt")
-        .json::<Queued>(202, "It waits to be ordered here. Send it to f+1 replicas")
+        .json::<Queued>(202, "The receipt is queued for ordering on this replica. Send it to f+1 replicas")
         .refuses(&[
             (400, "The receipt is malformed"),
-            (403, "the signature does not verify, or the key is not bound to the target"),
+            (403, "the signature is invalid, or the key is not bound to the target"),
             (404, "There is no such target"),
-            (409, "It was logged before, or its counter is too old"),
-            (413, "It is too large"),
-            (429, "Too many receipts of this key wait: send it again after `Retry-After`"),
-            (503, "There is no room, or the replica stops: send it again after `Retry-After`, or to another"),
+            (409, "The receipt was already logged, or its counter is too old"),
+            (413, "The receipt is too large"),
+            (429, "This key has too many pending receipts: retry after `Retry-After`"),
+            (
+                503,
+                "The queue is full, or the replica is shutting down: retry after `Retry-After`, or use \
+                 another replica",
+            ),
         ]);
 }
 
@@ -84,8 +88,8 @@ fn check(api: &AgentApi, envelope: &[u8]) -> Result<VerifiedReceipt, (&'static s
     if permit.receipt_turn(signer, got).is_none() {
         let last = permit.receipt_counter(signer);
         let why = format!(
-            "a receipt of its key with its counter {got} was logged before, or it is too far below {last}, that of the \
-             newest logged one"
+            "a receipt with this key and counter {got} was already logged, or the counter is too far \
+             below the newest logged counter, {last}"
         );
         return Err(("replayed", ApiError::Conflict(why)));
     }
@@ -112,7 +116,8 @@ pub(super) fn refused(error: &ReceiptError, target: Option<&TargetId>) -> ApiErr
         ReceiptError::Envelope(EnvelopeError::UnknownKey(key)) => {
             let target = target.map_or("the target", TargetId::as_str);
             ApiError::Refused(format!(
-                "key {key} is not bound to {target}: an operator of its owner binds it with `quorate agent enroll`"
+                "key {key} is not bound to {target}: an operator of the target's owner must bind it \
+                 with `quorate agent enroll`"
             ))
         }
         ReceiptError::Envelope(EnvelopeError::TooLarge { .. }) => ApiError::TooLarge(error.to_string()),

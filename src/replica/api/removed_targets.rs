@@ -27,9 +27,9 @@ pub(super) fn router() -> Router<AgentApi> {
 #[cfg(test)]
 pub(super) fn describe(document: &mut super::Description) {
     document
-        .get("/v1/removed-targets", "The entries that removed targets have left, in pages")
+        .get("/v1/removed-targets", "The tombstone entries of removed targets, in pages")
         .query::<Parameters>()
-        .json::<RemovedPage>(200, "One page")
+        .json::<RemovedPage>(200, "One page of removed targets")
         .refuses(&[(400, "A parameter is unknown or malformed")]);
 }
 

@@ -46,28 +46,38 @@ pub(super) fn router() -> Router<AgentApi> {
 #[cfg(test)]
 pub(super) fn describe(document: &mut super::Description) {
     document
-        .get("/v1/roots/{epoch}", "The signed root that began an epoch")
+        .get("/v1/roots/{epoch}", "The signed root that started an epoch")
         .part::<Epoch>("epoch", "The epoch's number; the first is 1")
         .json::<Envelope>(200, "The root")
         .refuses(&[(400, "The epoch is not a number"), (404, "This replica has no such root")]);
     document
-        .post("/v1/roots", "Post the root that is to begin the next epoch")
+        .post("/v1/roots", "Post the root for the next epoch")
         .query::<Parameters>()
         .takes_json::<Envelope>("The root, signed by owners of both epochs")
         .json::<Queued>(
             200,
-            "This replica accepts it and has signed it, too; or it began its epoch before, or stands by",
+            "This replica has accepted and co-signed the root, or the root is already committed as the \
+             current or a standby root",
         )
         .json::<Queued>(
             202,
-            "It waits to be ordered, or goes on from a closed epoch: its own has begun once it is served",
+            "The root is queued for ordering, or it recovers from a closed epoch. Its epoch has \
+             started once the replica serves the root",
         )
         .refuses(&[
             (400, "A parameter is malformed"),
-            (403, "Too few owners have signed it, or it does not follow the root in force"),
-            (409, "The cluster could not continue with it, or an active agent may be too old for its rules"),
-            (413, "It is too large"),
-            (503, "There is no room, or the replica stops: send it again after `Retry-After`, or to another"),
+            (403, "Too few owners have signed the root, or it is not a valid successor of the current root"),
+            (
+                409,
+                "The cluster could not continue with this root, or an active agent may be too old for its \
+                 rules",
+            ),
+            (413, "The root is too large"),
+            (
+                503,
+                "The queue is full, or the replica is shutting down: retry after `Retry-After`, or use \
+                 another replica",
+            ),
         ]);
 }
 
@@ -239,7 +249,7 @@ async fn root(
 ) -> Result<Json<Envelope>, ApiError> {
     let Path(epoch) = path?;
     let root = api.feed.borrow().root(Epoch::new(epoch)).map(|root| root.envelope().clone());
-    root.map(Json).ok_or_else(|| ApiError::NotFound(format!("there is no root of epoch {epoch} here")))
+    root.map(Json).ok_or_else(|| ApiError::NotFound(format!("this replica has no root for epoch {epoch}")))
 }
 
 #[cfg(test)]
@@ -343,7 +353,7 @@ mod tests {
         assert_eq!(replica.get("/v1/roots/1").await, (StatusCode::OK, json!(verified_root().envelope())));
         let (status, body) = replica.get("/v1/roots/2").await;
         assert_eq!(status, StatusCode::NOT_FOUND);
-        assert_eq!(body, json!({"error": "there is no root of epoch 2 here"}));
+        assert_eq!(body, json!({"error": "this replica has no root for epoch 2"}));
         assert_eq!(replica.get("/v1/roots/one").await.0, StatusCode::BAD_REQUEST);
     }
 
@@ -378,7 +388,7 @@ mod tests {
         envelope = serde_json::to_vec(&body["envelope"]).expect("it is an envelope");
         for key in &replica_keys()[1..3] {
             let before = verified_root();
-            let next = VerifiedRoot::following(before.before(), &envelope).expect("it follows");
+            let next = VerifiedRoot::following(before.before(), &envelope).expect("it is a valid successor");
             envelope = next.accept(key).to_json();
         }
         let (status, body) = replica.post("/v1/roots", envelope.clone()).await;
@@ -387,7 +397,7 @@ mod tests {
 
         // A client that missed the start of the new epoch may resubmit the root.
         let mut roots = roots();
-        roots.follow(&envelope).expect("it was taken");
+        roots.follow(&envelope).expect("the root was accepted");
         replica.change(|feed| *feed = Feed::of(roots, [target()]));
         let (status, body) = replica.post("/v1/roots", envelope).await;
         assert_eq!((status, &body["status"]), (StatusCode::OK, &json!("committed")));
@@ -409,7 +419,7 @@ mod tests {
         replica.api.closed.consensus = watch::channel(consensus).1;
         let (status, body) = replica.post("/v1/roots", envelope).await;
         assert_eq!((status, &body["status"]), (StatusCode::ACCEPTED, &json!("queued")));
-        assert_eq!(replica.taken, [], "nobody is left to order it");
+        assert_eq!(replica.taken, [], "a recovery root bypasses consensus");
         let ended = replica.api.closed.ended.borrow().clone().expect("the epoch is over");
         let ending: Ending = borsh::from_slice(&ended).expect("it was written");
         assert_eq!(ending.verify(&verified_root()).map(|root| root.root().clone()), Ok(next));

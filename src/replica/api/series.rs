@@ -118,8 +118,11 @@ pub(super) fn router() -> Router<AgentApi> {
 
 #[cfg(test)]
 pub(super) fn describe(document: &mut super::Description) {
-    let operation = document.get("/v1/series", "Series that were posted lately");
-    operation.json::<quorate_api::SeriesList>(200, "The series, as a policy can name them");
+    let operation = document.get("/v1/series", "Recently ingested series");
+    operation.json::<quorate_api::SeriesList>(
+        200,
+        "The series, with the names and attributes that a policy can select",
+    );
 }
 
 async fn answer(State(api): State<AgentApi>) -> impl IntoResponse {
@@ -247,7 +250,7 @@ mod tests {
         known.see(&closed(2, &["b", "c"]), 3);
         assert_eq!(names(&known), ["a", "b", "c"]);
         known.see(&closed(3, &["d"]), 3);
-        assert_eq!(names(&known), ["b", "c", "d"], "the one that was away longest leaves");
+        assert_eq!(names(&known), ["b", "c", "d"], "the least recently seen series is evicted");
         known.see(&closed(4, &["e", "f", "g", "h"]), 3);
         assert_eq!(names(&known).len(), 3);
     }
@@ -273,8 +276,8 @@ mod tests {
             known.see(&closed(1, &["0", "reported"]), 3);
             let pieces =
                 Pieces { known: Arc::new(known), rules: 2, window, next: Some(0), has_series: false };
-            let body = axum::body::to_bytes(Body::new(pieces), usize::MAX).await.expect("it ends");
-            let list: SeriesList = serde_json::from_slice(&body).expect("the pieces are one list");
+            let body = axum::body::to_bytes(Body::new(pieces), usize::MAX).await.expect("the body is finite");
+            let list: SeriesList = serde_json::from_slice(&body).expect("the chunks form one JSON list");
             assert_eq!((list.rules, list.series.len()), (2, posted + 1));
             assert!(
                 list.series[2..].iter().all(|series| series.statistics == ["last", "min", "max", "mean"])

@@ -29,20 +29,23 @@ pub(super) fn router() -> Router<AgentApi> {
 #[cfg(test)]
 pub(super) fn describe(document: &mut super::Description) {
     document
-        .post("/v1/state-reports", "Post the states in which an agent found its targets")
+        .post("/v1/state-reports", "Post the target states that an agent observed")
         .takes_json::<quorate_types::Envelope>("The signed state report")
         .json::<StateNews>(
             200,
-            "It is not ordered. Send a report of only the targets in `news`, if there are any",
+            "The report was not queued. If `news` lists changed targets, send a report of only those",
         )
-        .json::<StateNews>(202, "All of it is news, and it waits to be ordered here")
+        .json::<StateNews>(
+            202,
+            "Every entry is a change, and the report is queued for ordering on this replica",
+        )
         .refuses(&[
             (400, "The report is malformed"),
-            (403, "The signature does not verify, or the key is bound to none of the targets"),
-            (409, "It was signed more than two minutes from now"),
-            (413, "It is too large"),
-            (429, "Too many documents of this key wait: send it again after `Retry-After`"),
-            (503, "There is no capacity, or the replica stops: send it again after `Retry-After`"),
+            (403, "The signature is invalid, or the key is not bound to any of the targets"),
+            (409, "The report's timestamp is more than two minutes from the replica's clock"),
+            (413, "The report is too large"),
+            (429, "This key has too many pending documents: retry after `Retry-After`"),
+            (503, "The queue is full, or the replica is shutting down: retry after `Retry-After`"),
         ]);
 }
 

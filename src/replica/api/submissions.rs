@@ -127,8 +127,8 @@ impl Submitter {
             Admission::Ordered => return Ok(()),
             Admission::Full(count) => {
                 let why = format!(
-                    "{count} documents of this key are waiting to be ordered, the most for one \
-                     key; send it again when some are ordered"
+                    "this key already has the maximum of {count} documents waiting to be ordered; \
+                     retry once some are ordered"
                 );
                 return Err(refused("signer_full", ApiError::TooMany(why)));
             }
@@ -191,8 +191,8 @@ mod tests {
     /// Simulates consensus accepting `count` submissions without ordering them.
     async fn take(submissions: &mut Submissions, count: usize) {
         for _ in 0..count {
-            let Submission { answer, .. } = submissions.next().await.expect("it waits");
-            answer.send(Ok(())).expect("somebody waits");
+            let Submission { answer, .. } = submissions.next().await.expect("a submission is queued");
+            answer.send(Ok(())).expect("the submitter is waiting");
         }
     }
 
@@ -233,24 +233,20 @@ mod tests {
         }
         let submitted = submitter.submit(DocumentKind::OperatorRequest, key(0), request(0));
         let control = async {
-            let Submission { share, answer, .. } = submissions.next().await.expect("it waits");
-            assert_eq!(share, Share::Urgent, "read before the receipts");
-            answer.send(Ok(())).expect("somebody waits");
+            let Submission { share, answer, .. } = submissions.next().await.expect("a submission is queued");
+            assert_eq!(share, Share::Urgent, "the request is received before the receipts");
+            answer.send(Ok(())).expect("the submitter is waiting");
             for _ in 0..256 {
-                let next = submissions.next().await.expect("it waits");
+                let next = submissions.next().await.expect("a submission is queued");
                 assert_eq!(next.share, Share::Ordinary);
-                next.answer.send(Err(Rejected::PendingFull)).expect("somebody waits");
+                next.answer.send(Err(Rejected::PendingFull)).expect("the submitter is waiting");
             }
         };
         let (submitted, ()) = tokio::join!(submitted, control);
         assert_eq!(submitted, Ok(()));
         let receipts = flood.join_all().await;
         assert!(receipts.iter().all(|answer| *answer == Err(ApiError::Busy)));
-        assert_eq!(
-            reasons(&refused),
-            [("pending_full", 256), ("queue_full", 44)],
-            "what is refused is counted"
-        );
+        assert_eq!(reasons(&refused), [("pending_full", 256), ("queue_full", 44)], "rejections are counted");
     }
 
     #[tokio::test]
@@ -287,9 +283,10 @@ mod tests {
         for number in 0..most {
             let submitted = submitter.submit(kind, key(0), receipt(number));
             let control = async {
-                let Submission { command, answer, .. } = submissions.next().await.expect("it waits");
+                let Submission { command, answer, .. } =
+                    submissions.next().await.expect("a submission is queued");
                 digests.push(command.digest());
-                answer.send(Ok(())).expect("somebody waits");
+                answer.send(Ok(())).expect("the submitter is waiting");
             };
             assert_eq!(tokio::join!(submitted, control).0, Ok(()));
         }
@@ -301,8 +298,8 @@ mod tests {
         assert_eq!(flood(&submitter, &mut submissions, kind, key(0), 0..1).await, [Ok(())]);
         let rejected = submitter.submit(kind, key(0), receipt(most));
         let control = async {
-            let next = submissions.next().await.expect("it waits");
-            next.answer.send(Err(Rejected::PendingFull)).expect("somebody waits");
+            let next = submissions.next().await.expect("a submission is queued");
+            next.answer.send(Err(Rejected::PendingFull)).expect("the submitter is waiting");
         };
         assert_eq!(tokio::join!(rejected, control).0, Err(ApiError::Busy));
         let again = flood(&submitter, &mut submissions, kind, key(0), most..most + 2).await;

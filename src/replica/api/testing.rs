@@ -73,7 +73,7 @@ pub(crate) fn genesis() -> Genesis {
 /// Creates the API state of a replica that has not committed any block.
 pub fn api_over(feed: watch::Receiver<Arc<Feed>>) -> (AgentApi, Submissions) {
     let operators = verified_root().operators().clone();
-    let state = State::new(genesis(), committee(), operators.clone()).expect("the genesis is sound");
+    let state = State::new(genesis(), committee(), operators.clone()).expect("the genesis is valid");
     let refused = RefusedDocuments::default();
     let (submitter, submissions) = queues(refused.clone());
     let api = AgentApi {
@@ -124,7 +124,7 @@ impl Replica {
     /// Simulates an operator request being ordered in a block that this replica did not see.
     pub(super) fn order(&self, envelope: &[u8]) {
         let operators = verified_root().operators().clone();
-        let mut state = State::new(genesis(), committee(), operators).expect("the genesis is sound");
+        let mut state = State::new(genesis(), committee(), operators).expect("the genesis is valid");
         let command = ControlCommand::OperatorRequest { envelope: envelope.to_vec() }.encode();
         state.apply(&command.head, &SharedBody::of(&command.body));
         self.operations.send_replace(Arc::new(state.operations().clone()));
@@ -147,7 +147,7 @@ impl Replica {
     /// Applies `evidence` as if it had been ordered.
     pub(super) fn prove(&mut self, evidence: Evidence) {
         let mut state = State::new(genesis(), committee(), verified_root().operators().clone())
-            .expect("the genesis is sound");
+            .expect("the genesis is valid");
         let command = ControlCommand::Evidence(evidence).encode();
         state.apply(&command.head, &SharedBody::of(&command.body));
         self.api.evidence = watch::channel(Arc::new(state.evidence().clone())).1;
@@ -186,14 +186,14 @@ impl Replica {
             while let Some(Submission { command, answer, .. }) = submissions.next().await {
                 self.taken.push(
                     ControlCommand::decode(command.head(), &SharedBody::of(command.body()))
-                        .expect("it is one"),
+                        .expect("the command decodes"),
                 );
-                answer.send(self.answer).expect("somebody waits");
+                answer.send(self.answer).expect("the submitter is waiting");
             }
         };
         tokio::select! {
             answer = send(api, request) => answer,
-            () = control => unreachable!("the API can submit"),
+            () = control => unreachable!("the submission queue stays open while the API exists"),
         }
     }
 
@@ -204,7 +204,7 @@ impl Replica {
 
 async fn send(api: AgentApi, request: Request<Body>) -> (StatusCode, Value) {
     let (status, body) = send_bytes(api, request).await;
-    (status, serde_json::from_slice(&body).expect("every other answer is JSON"))
+    (status, serde_json::from_slice(&body).expect("the response is JSON"))
 }
 
 async fn send_bytes(api: AgentApi, request: Request<Body>) -> (StatusCode, Vec<u8>) {

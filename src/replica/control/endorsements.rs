@@ -105,7 +105,7 @@ impl Endorsements {
             }
             Err(error) => {
                 tracing::error!(
-                    target: LOG_TARGET, %height, %error, "there is no checkpoint: the journal is not pruned"
+                    target: LOG_TARGET, %height, %error, "cannot create a checkpoint, so the journal is not pruned"
                 );
             }
         }
@@ -113,7 +113,7 @@ impl Endorsements {
 
     pub(super) async fn request(&self, request: ConsensusRequest) {
         if self.0.send(request).await.is_err() {
-            tracing::error!(target: LOG_TARGET, "consensus is gone");
+            tracing::error!(target: LOG_TARGET, "cannot send a request: the consensus task has exited");
         }
     }
 }

@@ -153,13 +153,13 @@ impl Events {
                     });
                 }
                 Change::ReportRefused { replica, why } => tracing::debug!(
-                    target: LOG_TARGET, %replica, ?why, "a report is void"
+                    target: LOG_TARGET, %replica, ?why, "a report was rejected"
                 ),
                 Change::PlanRefused { plan, why } => tracing::debug!(
-                    target: LOG_TARGET, ?plan, ?why, "a plan is not logged"
+                    target: LOG_TARGET, ?plan, ?why, "a plan was rejected and not logged"
                 ),
                 Change::ReceiptRefused { target, why } => {
-                    tracing::warn!(target: LOG_TARGET, ?target, ?why, "a receipt changes nothing");
+                    tracing::warn!(target: LOG_TARGET, ?target, ?why, "an ordered receipt was rejected and has no effect");
                 }
                 Change::EpochEnded(next) => self.push(ReplicaEvent::EpochEnded {
                     replica: self.replica.clone(),
@@ -168,10 +168,10 @@ impl Events {
                 }),
                 Change::Target { target, fact } => log_fact(target, fact),
                 Change::RootRefused(why) => tracing::warn!(
-                    target: LOG_TARGET, %why, "a root begins no epoch"
+                    target: LOG_TARGET, %why, "an ordered root was rejected and does not start an epoch"
                 ),
                 Change::EvidenceRefused { offender, why } => {
-                    tracing::debug!(target: LOG_TARGET, %offender, %why, "evidence changes nothing");
+                    tracing::debug!(target: LOG_TARGET, %offender, %why, "ordered evidence was rejected and has no effect");
                 }
                 // These changes need no event, because the status shows them.
                 Change::AdviceScored { .. }
@@ -222,7 +222,7 @@ impl Events {
     }
 
     fn request_refused(&mut self, request: Option<&(Digest, String)>, why: &OperatorRefusal) {
-        tracing::warn!(target: LOG_TARGET, ?request, %why, "an operator's request changes nothing");
+        tracing::warn!(target: LOG_TARGET, ?request, %why, "an ordered operator request was rejected and has no effect");
         if let Some((digest, operator)) = request {
             self.push(ReplicaEvent::OperatorRequestRefused {
                 replica: self.replica.clone(),
@@ -270,7 +270,7 @@ fn trace_evidence(evidence: &VerifiedEvidence) {
     let (offender, kind) = (evidence.offender(), evidence.kind().as_str());
     tracing::warn!(
         target: LOG_TARGET,
-        %offender, kind, about = %evidence.slot(), "a replica is proven to have broken a rule"
+        %offender, kind, about = %evidence.slot(), "evidence proves that a replica broke a protocol rule"
     );
 }
 
@@ -287,10 +287,10 @@ fn log_fact(target: &quorate_types::TargetId, fact: &TargetFact) {
             tracing::debug!(target: LOG_TARGET, %target, ?fact, "an agent's access to a target has changed");
         }
         TargetFact::PlanWithdrawn(seq) => {
-            tracing::warn!(target: LOG_TARGET, %target, %seq, "no agent has answered a plan, so it is on hold");
+            tracing::warn!(target: LOG_TARGET, %target, %seq, "no agent has sent a receipt for a plan, so the plan is on hold");
         }
         TargetFact::HaltedTemplate(template) => tracing::warn!(
-            target: LOG_TARGET, %target, template, "a template has halted: its plans were judged worse or undone"
+            target: LOG_TARGET, %target, template, "a template has halted: its plans made things worse or were undone"
         ),
     }
 }

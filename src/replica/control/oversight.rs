@@ -103,7 +103,7 @@ impl Oversight {
         if self.trouble.borrow().as_ref() != trouble {
             tracing::warn!(
                 target: LOG_TARGET,
-                ?trouble, ended_for = ?drill.report().ended_for, "a drill begins or ends here"
+                ?trouble, ended_for = ?drill.report().ended_for, "a drill's fault injection starts or stops on this replica"
             );
             self.trouble.send_replace(trouble.cloned());
             consensus.request(ConsensusRequest::Hinder(drill.hindrance(state.committee().size()))).await;

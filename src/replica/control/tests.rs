@@ -90,7 +90,7 @@ fn cycle(committee: &Arc<Committee>) -> Cycle {
         me: ME,
         key,
     };
-    Cycle::new(config).expect("the genesis is sound")
+    Cycle::new(config).expect("the genesis is valid")
 }
 
 /// The consensus requests that resulted from folding one block.
@@ -120,7 +120,7 @@ struct Rig {
 }
 
 impl Rig {
-    #[expect(clippy::too_many_lines, reason = "it stands in for all other tasks")]
+    #[expect(clippy::too_many_lines, reason = "it sets up replacements for all other tasks")]
     async fn start() -> Self {
         let key = replica_keys()[0].clone();
         let committee =
@@ -138,7 +138,7 @@ impl Rig {
             peers,
             now,
         };
-        let (links, inbox) = Links::start(config).expect("the configuration is sound");
+        let (links, inbox) = Links::start(config).expect("the configuration is valid");
         let right = cycle(&committee);
         let feed = Feed::new(verified_root(), [target()]);
         let (feed_sender, feed_receiver) = watch::channel(Arc::new(feed.clone()));
@@ -205,7 +205,7 @@ impl Rig {
         let tick = Tick { replica: ME, signed_at: UnixMillis::new(self.seconds * 1_000) };
         let signed = tick.sign(&self.committee.domain(0), &replica_keys()[0]);
         let heads = self.commit(ControlCommand::Tick(signed)).await;
-        (timeout(PATIENCE, self.folded()).await.expect("it folds what is committed"), heads)
+        (timeout(PATIENCE, self.folded()).await.expect("the committed block is folded"), heads)
     }
 
     /// Commits a block with this command. Returns the number of heads that the reference cycle derived.
@@ -248,7 +248,7 @@ impl Rig {
                 | ConsensusRequest::Hinder(_)
                 | ConsensusRequest::KeepAbove(_)
                 | ConsensusRequest::ReadBase { .. }
-                | ConsensusRequest::Read { .. }) => panic!("nothing led to {other:?}"),
+                | ConsensusRequest::Read { .. }) => panic!("unexpected request {other:?}"),
             }
         }
     }
@@ -264,7 +264,7 @@ impl Rig {
 
     async fn shows(&mut self, what: &str, shown: impl FnMut(&StatusSnapshot) -> bool) {
         let shown = timeout(PATIENCE, self.status.wait_for(shown)).await;
-        assert!(shown.is_ok_and(|seen| seen.is_ok()), "it does not show {what}");
+        assert!(shown.is_ok_and(|seen| seen.is_ok()), "the status does not show {what}");
     }
 }
 
@@ -301,11 +301,15 @@ async fn a_replica_that_has_diverged_says_so_and_endorses_nothing_until_it_begin
     let (checkpoint, snapshot) = rig.certified();
     let height = checkpoint.height();
     rig.tell(Event::Installed { checkpoint, snapshot }).await;
-    rig.shows("that it is over", |status| !says_diverged(status)).await;
+    rig.shows("that the divergence is resolved", |status| !says_diverged(status)).await;
     let mut after = 0;
     for _ in 0..3 {
         let (led, heads) = rig.pass_a_slot().await;
-        assert_eq!((led.endorsed.len(), led.installed), (heads, height), "as before, from that state");
+        assert_eq!(
+            (led.endorsed.len(), led.installed),
+            (heads, height),
+            "endorsing resumes from the installed state"
+        );
         after += heads;
     }
     assert!(after > 0);
@@ -365,16 +369,16 @@ async fn whoever_hears_of_a_request_finds_it_in_the_status() {
 
     let is_event = |told: &ReplicaEvent| matches!(told, ReplicaEvent::OperatorRequest { .. });
     let event = async { while !is_event(&rig.told.recv().await.expect("the task runs")) {} };
-    timeout(PATIENCE, event).await.expect("the event is told");
+    timeout(PATIENCE, event).await.expect("the event is published");
     let shown = |status: &StatusSnapshot| (status.height, status.targets[0].mode);
     let expected = (rig.tip.height, Mode::Hold);
-    assert_eq!(shown(&rig.status.borrow()), expected, "when the event is told");
+    assert_eq!(shown(&rig.status.borrow()), expected, "when the event is published");
 
     let outcome = rig.api.requests.wait_for(|log| log.outcome(digest).is_some());
-    let outcome = timeout(PATIENCE, outcome).await.expect("the outcome is told").expect("the task runs");
+    let outcome = timeout(PATIENCE, outcome).await.expect("the outcome is published").expect("the task runs");
     let height = outcome.outcome(digest).and_then(|outcome| outcome.height);
     assert_eq!(height, Some(rig.tip.height));
-    assert_eq!(shown(&rig.status.borrow()), expected, "when the outcome is told");
+    assert_eq!(shown(&rig.status.borrow()), expected, "when the outcome is published");
 }
 
 #[tokio::test]
@@ -408,7 +412,7 @@ async fn a_window_that_began_to_close_under_other_policies_is_partial_for_the_so
     let root = verified_root();
     windows.follow(
         &State::new(genesis.clone(), root.committee().clone(), root.operators().clone())
-            .expect("the genesis is sound"),
+            .expect("the genesis is valid"),
     );
     windows.close_due(closes(2)).await;
     for anything in [true, false] {

@@ -40,7 +40,12 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, status: &StatusSnapsho
             "How many more replicas may stop before the quorum is lost",
             margin.failures,
         )?;
-        single(encoder, "margin_liars", "How many more replicas may lie", margin.liars)?;
+        single(
+            encoder,
+            "margin_liars",
+            "How many more Byzantine replicas the cluster can tolerate",
+            margin.liars,
+        )?;
     }
     let vitals = |value: fn(&Vital) -> Option<i64>| {
         status.vitals.iter().filter_map(move |vital| {
@@ -48,15 +53,16 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, status: &StatusSnapsho
             Some((vec![("kind", <&str>::from(vital.kind).to_owned()), ("replica", peer)], value(vital)?))
         })
     };
-    let help = "Health in the last six windows: bytes for `disk_room`, otherwise microseconds";
+    let help = "Median of a health measurement over the last six windows: bytes for `disk_room`, otherwise \
+         microseconds";
     gauge(encoder, "vital", help, vitals(|vital| Some(vital.now)))?;
     gauge(
         encoder,
         "vital_usual",
-        "The same in the older half of up to two days",
+        "Baseline of a health measurement: its median over the older half of up to two days of history",
         vitals(|vital| vital.usual),
     )?;
-    let help = "1 while a vital has slowed down, or will reach its limit within 14 days";
+    let help = "1 while a health measurement has slowed down or will reach its limit within 14 days";
     gauge(encoder, "vital_warning", help, vitals(|vital| Some(vital.warning.is_some().into())))?;
     status.conduct.as_ref().map_or(Ok(()), |conduct| encode_agreed(encoder, conduct))
 }
@@ -72,7 +78,7 @@ fn encode_agreed(encoder: &mut DescriptorEncoder<'_>, conduct: &Overview) -> fmt
             .iter()
             .map(move |noted| (vec![replica.clone(), ("pattern", noted.pattern.to_string())], 1))
     });
-    gauge(encoder, "pattern", "1 for each pattern that a replica shows", patterns)?;
+    gauge(encoder, "pattern", "1 for each misbehaviour pattern observed for a replica", patterns)?;
     let responses = replicas().flat_map(|(replica, summary)| {
         Response::VARIANTS.iter().map(move |response| {
             (
@@ -81,16 +87,21 @@ fn encode_agreed(encoder: &mut DescriptorEncoder<'_>, conduct: &Overview) -> fmt
             )
         })
     });
-    gauge(encoder, "response", "1 while a response applies to a replica, in force or only shown", responses)?;
+    gauge(
+        encoder,
+        "response",
+        "1 while a conduct response applies to a replica, whether enforced or only displayed",
+        responses,
+    )?;
     single(
         encoder,
         "responses_on",
-        "1 while the owners have turned responses on",
+        "1 while the owners have enabled conduct responses",
         conduct.settings.respond.into(),
     )?;
     let links = conduct.reach.bad_links().into_iter();
     let links = links.map(|(one, other)| (vec![("one", one.to_string()), ("other", other.to_string())], 1));
-    gauge(encoder, "bad_link", "1 for each pair of replicas between which messages do not pass", links)?;
+    gauge(encoder, "bad_link", "1 for each pair of replicas that cannot exchange messages", links)?;
     single(encoder, "threat_level", "0 low, 1 medium, 2 high, 3 critical", conduct.threat.level as i64)?;
     let runs = conduct.drill.as_ref().is_some_and(|drill| drill.end.is_none());
     single(encoder, "drill", "1 while a drill runs", runs.into())

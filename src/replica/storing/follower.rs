@@ -21,10 +21,10 @@ use quorate_types::Height;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FollowError {
     /// The consensus task has exited, so the replica is stopping.
-    #[error("consensus is gone")]
+    #[error("the consensus task has exited")]
     ConsensusGone,
     /// The next block was pruned from the journal, so the replay must restart from a checkpoint.
-    #[error("the journal begins above the next block")]
+    #[error("the next block was pruned from the journal")]
     Pruned,
     /// Reading the journal from disk failed.
     #[error("the journal cannot be read")]
@@ -95,7 +95,7 @@ impl Follower {
         journal: &Journal,
         stored: Height,
     ) -> Result<(Self, Option<StoreBase>), FollowError> {
-        let mut cycle = Cycle::new(config.clone()).expect("the control loop began with the same genesis");
+        let mut cycle = Cycle::new(config.clone()).expect("the control loop started with the same genesis");
         cycle.withhold(Withheld::Everything);
         let base = journal.ask(|answer| ConsensusRequest::ReadBase { for_height: stored, answer }).await??;
         let (mut height, mut missing) = (Height::ZERO, None);

@@ -86,7 +86,7 @@ fn window_rows(closed: &ClosedWindow) -> usize {
 }
 
 fn window_bytes(closed: &ClosedWindow) -> usize {
-    let written = borsh::object_length(closed).expect("writing to nowhere does not fail");
+    let written = borsh::object_length(closed).expect("computing the encoded length does not fail");
     written + closed.series.len() * SERIES_BYTES
 }
 

@@ -66,7 +66,7 @@ impl Source {
                 Ok(Next::Blocks(blocks)) if blocks.is_empty() => {}
                 Ok(next) => return Ok(next),
                 Err(error) => tracing::warn!(
-                    target: LOG_TARGET, %error, "the epoch before is not stored to its end"
+                    target: LOG_TARGET, %error, "cannot store the remaining blocks of the previous epoch"
                 ),
             }
         }
@@ -98,7 +98,7 @@ impl Source {
                 Err(error) => return Err(error),
             }
         }
-        tracing::info!(target: LOG_TARGET, %stored, "the store catches up from the journal");
+        tracing::info!(target: LOG_TARGET, %stored, "the store is catching up from the journal");
         let (follower, missing) = Follower::begin(config, &journal, stored).await?;
         let follower = self.follower.insert(follower);
         match missing {

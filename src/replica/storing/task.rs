@@ -217,7 +217,7 @@ impl StoreTask {
         if matches!(*self.trouble.borrow(), Some(Trouble::StopPostgres {})) {
             return Err(Failure {
                 trouble: StoreTrouble::Unreachable,
-                words: "a drill has stopped it".to_owned(),
+                words: "a drill is simulating a database outage".to_owned(),
             });
         }
         Ok(())
@@ -230,7 +230,7 @@ impl StoreTask {
             let state = StoreState::Trouble(trouble);
             if progress.state != state {
                 tracing::warn!(
-                    target: LOG_TARGET, state = trouble.as_str(), failure = words, "blocks are not stored"
+                    target: LOG_TARGET, state = trouble.as_str(), failure = words, "cannot store blocks in the database"
                 );
             }
             progress.retries += 1;
@@ -293,7 +293,7 @@ impl StoreTask {
         begun.map_err(|error| Failure::of(error.trouble(), &error))?;
         tracing::warn!(
             target: LOG_TARGET,
-            first = %gap.first, last = %gap.last, "blocks that the journal no longer holds are not stored"
+            first = %gap.first, last = %gap.last, "skipped blocks that are no longer in the journal; they will be missing from the database"
         );
         self.show(writer);
         Ok(())
@@ -349,7 +349,7 @@ impl StoreTask {
         self.progress.send_if_modified(|progress| {
             let recovers = progress.state != StoreState::Storing;
             if recovers && progress.failure.is_some() {
-                tracing::info!(target: LOG_TARGET, applied = %progress.applied, "blocks are stored again");
+                tracing::info!(target: LOG_TARGET, applied = %progress.applied, "storing blocks has resumed");
             }
             progress.state = StoreState::Storing;
             progress.failure = None;
@@ -380,14 +380,14 @@ impl StoreTask {
         match swept {
             Ok(Swept { dropped, has_more }) => {
                 if dropped > 0 {
-                    tracing::info!(target: LOG_TARGET, tables = dropped, "dropped days older than are kept");
+                    tracing::info!(target: LOG_TARGET, tables = dropped, "dropped daily tables older than the retention period");
                     self.progress.send_modify(|progress| progress.tables_dropped += dropped);
                 }
                 Ok(has_more)
             }
             Err(error @ ApplyError::Statement(_)) if error.trouble() != StoreTrouble::Unreachable => {
                 tracing::warn!(
-                    target: LOG_TARGET, error = %with_causes(&error), "old days are dropped later"
+                    target: LOG_TARGET, error = %with_causes(&error), "cannot drop expired daily tables; will retry later"
                 );
                 self.progress.send_modify(|progress| progress.sweeps_failed += 1);
                 Ok(false)

@@ -60,7 +60,7 @@ fn chain(blocks: u64) -> Vec<Arc<Block>> {
 
 /// Folds the blocks as the control loop would.
 fn folded(chain: &[Arc<Block>]) -> Vec<Folded> {
-    let mut cycle = Cycle::new(config()).expect("the genesis is sound");
+    let mut cycle = Cycle::new(config()).expect("the genesis is valid");
     chain.iter().for_each(|block| cycle.commit(block));
     let folded = |output| if let Output::Folded(folded) = output { Some(folded) } else { None };
     iter::from_fn(|| cycle.poll_output()).filter_map(folded).collect()
@@ -96,7 +96,7 @@ fn owner(
                 | ConsensusRequest::Unsound(_)
                 | ConsensusRequest::Heed(_)
                 | ConsensusRequest::Hinder(_)
-                | ConsensusRequest::KeepAbove(_)) => panic!("a follower asks no {other:?}"),
+                | ConsensusRequest::KeepAbove(_)) => panic!("unexpected request during a replay: {other:?}"),
             }
         }
     });
@@ -105,7 +105,7 @@ fn owner(
 
 /// Returns an unsigned checkpoint of the state after these blocks.
 fn base(chain: &[Arc<Block>]) -> Base {
-    let mut cycle = Cycle::new(config()).expect("the genesis is sound");
+    let mut cycle = Cycle::new(config()).expect("the genesis is valid");
     chain.iter().for_each(|block| cycle.commit(block));
     let snapshot = Snapshot::of(&cycle.snapshot()).expect("it is small");
     let last = chain.last().expect("there is a block");
@@ -119,7 +119,7 @@ fn base(chain: &[Arc<Block>]) -> Base {
 /// Returns the next batch of blocks above a stored height.
 async fn next(source: &mut Source, stored: Height) -> Vec<AppliedBlock> {
     let next = source.next(stored).await.expect("the journal answers");
-    let Next::Blocks(blocks) = next else { panic!("nothing is missing: {next:?}") };
+    let Next::Blocks(blocks) = next else { panic!("expected blocks, got {next:?}") };
     blocks.iter().map(|unstored| unstored.block.clone()).collect()
 }
 
@@ -159,7 +159,11 @@ async fn the_journal_is_read_only_up_to_where_the_queue_begins() {
     // Simulate a restore from a backup: the lost blocks are no longer in the queue.
     assert_eq!(heights(&store(&mut source, Height::new(7)).await), [8, 9]);
     let asked: Vec<_> = iter::from_fn(|| told.try_recv().ok()).map(Height::number).collect();
-    assert_eq!(asked, [0, 3, 0, 3, 6], "each time from its beginning, and no more of it than is missing");
+    assert_eq!(
+        asked,
+        [0, 3, 0, 3, 6],
+        "each replay starts at the journal's start and stops after the missing blocks"
+    );
 
     drop(requests);
     assert!(matches!(source.next(Height::new(7)).await, Err(FollowError::ConsensusGone)));
@@ -254,7 +258,7 @@ fn a_transaction_takes_one_block_of_any_size_or_as_many_as_are_small_together() 
     {
         let mut run = Run::above(Height::ZERO);
         of_bytes(&chain, bytes).for_each(|folded| run.push(folded.into()));
-        let taken = run.after(Height::ZERO, usize::MAX).expect("it begins there");
+        let taken = run.after(Height::ZERO, usize::MAX).expect("the sequence starts at height 1");
         assert_eq!(taken.len(), expected, "of {bytes} bytes each");
         assert_eq!(taken[0].height(), Height::new(1));
     }

@@ -22,7 +22,7 @@ pub fn parse_span(text: &str) -> Option<Millis> {
 
 impl<'de> Deserialize<'de> for SpanText {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        const FORM: &str = "a span of time with its unit, such as \"500ms\", \"10s\", \"15m\" or \"1h\"";
+        const FORM: &str = "a duration with a unit, such as \"500ms\", \"10s\", \"15m\" or \"1h\"";
         struct Text;
         impl Visitor<'_> for Text {
             type Value = SpanText;

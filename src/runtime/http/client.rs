@@ -67,7 +67,7 @@ pub enum HttpError {
     #[error("{0:?} is not an http:// or https:// address")]
     Address(String),
     /// A token is configured for this address, but it would be sent over the network unencrypted.
-    #[error("{0} is not on this machine: a token is sent there only over https://")]
+    #[error("refusing to send a token in clear text: {0} is not on this machine; use https://")]
     TokenInClear(String),
     /// The server's certificate was rejected, or the server supports no acceptable TLS version.
     #[error("{address} is not trusted: {why}")]
@@ -98,7 +98,7 @@ pub enum HttpError {
         timeout: Duration,
     },
     /// The response body exceeds the size limit.
-    #[error("the answer from {address} has more than {most} bytes")]
+    #[error("the response from {address} has more than {most} bytes")]
     TooLarge {
         /// The requested address.
         address: String,
@@ -272,12 +272,12 @@ impl HttpClient {
         let response = response.map_err(|source| match tls_error(&source) {
             Some(rustls::Error::InvalidMessage(_)) => HttpError::Unreachable {
                 address: address(),
-                source: "it does not speak TLS: is it http://?".into(),
+                source: "the server does not use TLS; try http://".into(),
             },
             Some(why) => HttpError::Untrusted { address: address(), why },
             None if is_no_http(&source) => HttpError::Unreachable {
                 address: address(),
-                source: "it does not speak HTTP: is it https://?".into(),
+                source: "the response is not plain HTTP; try https://".into(),
             },
             None => HttpError::Unreachable { address: address(), source: source.into() },
         })?;
@@ -346,7 +346,7 @@ pub fn end_attempt(attempt: UnderWay, answer: &Result<HttpAnswer, HttpError>) ->
         Ok(HttpAnswer { status, retry_after, .. })
             if status.is_server_error() || *status == StatusCode::TOO_MANY_REQUESTS =>
         {
-            attempt.failed(format_args!("it answered {status}"), *retry_after);
+            attempt.failed(format_args!("the server responded with {status}"), *retry_after);
             false
         }
         Ok(_) => attempt.answered(),
@@ -466,18 +466,18 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let encrypted = format!("http://{}/", listener.local_addr().expect("it is bound"));
         let alert = async {
-            let (mut stream, _) = listener.accept().await.expect("the client comes");
+            let (mut stream, _) = listener.accept().await.expect("the client connects");
             // Reply with the alert that a TLS server sends to a client that does not start with a handshake.
-            assert!(stream.read(&mut [0; 1024]).await.expect("it asks") > 0);
-            stream.write_all(&[0x15, 3, 3, 0, 2, 2, 10]).await.expect("it listens");
+            assert!(stream.read(&mut [0; 1024]).await.expect("the client sends a request") > 0);
+            stream.write_all(&[0x15, 3, 3, 0, 2, 2, 10]).await.expect("the client is connected");
         };
         let client = HttpClient::new();
         let (spoken, ()) = tokio::join!(client.get(&encrypted, BOUNDS), alert);
         let told = with_causes(&spoken.expect_err("it is not HTTP"));
-        assert!(told.ends_with("does not answer: it does not speak HTTP: is it https://?"), "{told}");
+        assert!(told.ends_with("does not answer: the response is not plain HTTP; try https://"), "{told}");
         let spoken = client.get(&plain.replace("http:", "https:"), BOUNDS).await;
         let told = with_causes(&spoken.expect_err("it is not TLS"));
-        assert!(told.ends_with("does not answer: it does not speak TLS: is it http://?"), "{told}");
+        assert!(told.ends_with("does not answer: the server does not use TLS; try http://"), "{told}");
     }
 
     #[test]
@@ -509,10 +509,10 @@ mod tests {
         let shared = Arc::new(Shared { proxies: Some(proxies), ..Shared::default() });
         let client = HttpClient { shared: Arc::clone(&shared) };
         let answer = async {
-            let (mut stream, _) = listener.accept().await.expect("the client comes");
+            let (mut stream, _) = listener.accept().await.expect("the client connects");
             let mut asked = vec![0; 4096];
-            let length = stream.read(&mut asked).await.expect("it asks");
-            stream.write_all(b"HTTP/1.1 403 Forbidden\r\n\r\n").await.expect("it listens");
+            let length = stream.read(&mut asked).await.expect("the client sends a request");
+            stream.write_all(b"HTTP/1.1 403 Forbidden\r\n\r\n").await.expect("the client is connected");
             String::from_utf8_lossy(&asked[..length]).to_lowercase()
         };
         let (refused, asked) = tokio::join!(client.get("https://engine.example/api", BOUNDS), answer);

@@ -31,22 +31,27 @@ pub fn objection(
     body: &[u8],
 ) -> Option<String> {
     let path = target.split('?').next().unwrap_or_default();
-    let paths = document["paths"].as_object().expect("paths have names");
+    let paths = document["paths"].as_object().expect("`paths` is an object");
     let operation = paths.iter().find(|(template, _)| is_of(path, template));
     let operation = operation.map(|(_, methods)| &methods[method.to_lowercase()]);
-    let object = |why: &str| Some(format!("{method} {path} answers {status} with {kind:?}: {why}"));
+    let object =
+        |why: &str| Some(format!("{method} {path} responded with {status} and content type {kind:?}: {why}"));
     let Some(response) = operation.and_then(|operation| operation["responses"].get(status.to_string()))
     else {
-        return object("it is not described");
+        return object("this response is not documented");
     };
     let Some(content) = response["content"].as_object() else {
-        return if body.is_empty() { None } else { object("no body is described") };
+        return if body.is_empty() {
+            None
+        } else {
+            object("the response has a body, but none is documented")
+        };
     };
     let kind = kind.map(|kind| kind.split(';').next().unwrap_or_default());
     let is_meant =
         |name: &str| kind.map_or_else(|| name.ends_with("json") || content.len() == 1, |kind| kind == name);
     let Some((name, form)) = content.iter().find(|(name, _)| is_meant(name)) else {
-        return object("its type is not described");
+        return object("this content type is not documented");
     };
     let schema = form.get("schema").filter(|_| name.ends_with("json"))?;
     match serde_json::from_slice(body) {
@@ -75,12 +80,12 @@ impl<'a> Schemas<'a> {
             return if *schema == Value::Bool(true) {
                 Ok(())
             } else {
-                Err("nothing may stand here".to_owned())
+                Err("the schema allows no value here".to_owned())
             };
         };
         let known = self.known(schema, value)?;
         let unknown = members(value).find(|(name, _)| !known.contains(name.as_str()));
-        unknown.map_or(Ok(()), |(name, _)| Err(format!("`{name}` is not described")))
+        unknown.map_or(Ok(()), |(name, _)| Err(format!("`{name}` is not documented")))
     }
 
     /// Checks the value against each keyword of the schema, and returns the members that the schema
@@ -106,7 +111,8 @@ impl<'a> Schemas<'a> {
             "$ref" => {
                 let place = rule.as_str().and_then(|place| place.strip_prefix('#'));
                 let schema = place.and_then(|place| self.0.pointer(place)?.as_object());
-                return self.known(schema.ok_or_else(|| format!("{rule} leads nowhere"))?, value);
+                return self
+                    .known(schema.ok_or_else(|| format!("the reference {rule} does not resolve"))?, value);
             }
             "properties" => {
                 let described =
@@ -149,7 +155,7 @@ impl<'a> Schemas<'a> {
             "maximum" => value.as_f64().is_none_or(|number| Some(number) <= rule.as_f64()),
             // These keywords are either annotations or constraints that the Rust types already enforce.
             "description" | "title" | "default" | "format" | "pattern" | "uniqueItems" => true,
-            other => return Err(format!("this test does not know {other}")),
+            other => return Err(format!("this validator does not support the keyword {other}")),
         };
         if is_so { Ok(BTreeSet::new()) } else { Err(format!("{keyword} is {rule}, got {value}")) }
     }

@@ -56,11 +56,11 @@ where
             known = seen;
             match load() {
                 Ok(newest) => {
-                    tracing::info!(target: LOG_TARGET, "the new {what} is in use");
+                    tracing::info!(target: LOG_TARGET, "reloaded the {what}");
                     sender.send_replace(newest);
                 }
                 Err(error) => tracing::error!(
-                    target: LOG_TARGET, "the last good {what} stays in use: {error}"
+                    target: LOG_TARGET, "cannot reload the {what}, so the last valid version stays in use: {error}"
                 ),
             }
         }
@@ -91,7 +91,7 @@ fn read_open(file: File) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > MAX_FILE_BYTES {
-        return Err(io::Error::new(io::ErrorKind::FileTooLarge, "it has more than a megabyte"));
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, "the file is larger than 1 MiB"));
     }
     Ok(bytes)
 }

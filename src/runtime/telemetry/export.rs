@@ -132,10 +132,14 @@ impl Exporter {
         match tokio::time::timeout(SHUTDOWN_TIMEOUT, ended).await {
             Ok(Ok(Ok(()))) => {}
             Ok(Ok(Err(error))) => tracing::warn!(
-                target: LOG_TARGET, %error, "the last spans were not delivered"
+                target: LOG_TARGET, %error, "cannot export the remaining spans at shutdown"
             ),
-            Ok(Err(error)) => tracing::warn!(target: LOG_TARGET, %error, "the last spans were not delivered"),
-            Err(_) => tracing::warn!(target: LOG_TARGET, "the last spans were not delivered in time"),
+            Ok(Err(error)) => {
+                tracing::warn!(target: LOG_TARGET, %error, "cannot export the remaining spans at shutdown")
+            }
+            Err(_) => {
+                tracing::warn!(target: LOG_TARGET, "timed out exporting the remaining spans at shutdown")
+            }
         }
     }
 }
@@ -158,11 +162,11 @@ impl<E: SpanExporter> SpanExporter for Outage<E> {
             attempt.failed(error, None);
             if !was_away {
                 tracing::warn!(
-                    target: LOG_TARGET, collector = self.collector, %error, "traces are not delivered"
+                    target: LOG_TARGET, collector = self.collector, %error, "cannot export traces to the collector"
                 );
             }
         } else if attempt.answered() {
-            tracing::info!(target: LOG_TARGET, collector = self.collector, "traces are delivered again");
+            tracing::info!(target: LOG_TARGET, collector = self.collector, "exporting traces to the collector has recovered");
         }
         result
     }

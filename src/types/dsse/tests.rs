@@ -69,7 +69,7 @@ fn a_signature_for_one_type_is_void_for_another() {
 fn a_signature_whose_nonce_point_has_a_small_order_is_refused() {
     // For most of these the plain equation [s]B = R + [k]A holds, and laxer libraries accept them.
     for vector in &refused_encodings().signatures {
-        let key = PublicKey::from_bytes(&hex(&vector.key)).expect("the key itself is admissible");
+        let key = PublicKey::from_bytes(&hex(&vector.key)).expect("the key itself is valid");
         let signature = Signature::from_bytes(hex(&vector.signature));
         assert!(key.verify(vector.message.as_bytes(), &signature).is_err(), "{}", vector.what);
     }
@@ -135,14 +135,14 @@ fn every_second_encoding_of_an_envelope_is_refused() {
         ("trailing bits", json.replacen(&payload, "eyJhIjoxfR==", 1)),
         ("a line break in base64", json.replacen(&payload, &format!("{}\\n", payload), 1)),
         (
-            "the alphabet of URLs",
+            "URL-safe base64",
             json.replace(TYPE, "T")
                 .replace('/', "_")
                 .replace('+', "-")
                 .replace("\"T\"", &format!("\"{TYPE}\"")),
         ),
         ("a key identifier in capitals", json.replacen(&hex, &hex.to_uppercase(), 1)),
-        ("something behind", format!("{json}x")),
+        ("trailing data", format!("{json}x")),
         ("an array for the envelope", format!("[\"{payload}\",\"{TYPE}\",[]]")),
         (
             "null signatures",

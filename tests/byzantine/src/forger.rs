@@ -66,7 +66,7 @@ pub(crate) async fn run(config: &ReplicaConfig, membership: Membership) -> anyho
 fn forged_summary(policies: &[Policy]) -> WindowSummary {
     let backlog = Quantity::from_i64(FORGED_BACKLOG);
     let level = SeriesSummary::Level { last: backlog, min: backlog, max: backlog, sum: backlog, samples: 1 };
-    let airflow = || SourceId::new("airflow").expect("it is a valid name");
+    let airflow = || SourceId::new("airflow").expect("the source name is valid");
     let series = policies.iter().map(|policy| {
         let selector = &policy.indicator.selector;
         let key = SeriesKey {

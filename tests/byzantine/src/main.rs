@@ -45,7 +45,7 @@ async fn main() -> anyhow::Result<()> {
     // An adversary leaves real, permanent evidence, so it must never replace a production replica by mistake.
     anyhow::ensure!(
         config.canonicalize()?.ancestors().any(|folder| folder.join("dev.json").is_file()),
-        "{}: adversaries run only in a cluster that `quorate dev` has founded",
+        "{}: adversaries run only in a cluster that `quorate dev` created",
         config.display()
     );
     let flags = ReplicaFlags { config: Some(config), ..ReplicaFlags::default() };

@@ -17,8 +17,8 @@ static ALLOCATOR: PeakAlloc = PeakAlloc;
 fn target() -> &'static Target {
     static TARGET: OnceLock<&'static Target> = OnceLock::new();
     TARGET.get_or_init(|| {
-        let name = std::env::var("QUORATE_FUZZ_TARGET").expect("QUORATE_FUZZ_TARGET names a target");
-        Target::named(&name).expect("QUORATE_FUZZ_TARGET is no target's name")
+        let name = std::env::var("QUORATE_FUZZ_TARGET").expect("QUORATE_FUZZ_TARGET must be set to the name of a fuzz target");
+        Target::named(&name).expect("QUORATE_FUZZ_TARGET is not the name of a fuzz target")
     })
 }
 

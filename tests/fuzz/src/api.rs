@@ -49,7 +49,7 @@ const PATHS: [&str; 12] = [
 /// A runtime that exists only so that timers can be created. It runs no tasks.
 static TIMERS: LazyLock<tokio::runtime::Runtime> = LazyLock::new(|| {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-    runtime.expect("timers need nothing that could be missing")
+    runtime.expect("a runtime with only timers can always be built")
 });
 
 static FEED: LazyLock<Arc<Feed>> = LazyLock::new(|| {

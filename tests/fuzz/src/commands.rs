@@ -71,7 +71,10 @@ pub fn commands(bytes: &[u8]) {
         }
         Err(_) => assert_eq!(applied.changes, [Change::Malformed]),
     }
-    assert!(applied.changes != [Change::Malformed] || state.root() == before, "no command, no change");
+    assert!(
+        applied.changes != [Change::Malformed] || state.root() == before,
+        "a malformed command does not change the state"
+    );
 }
 
 /// Applies one generated log to two states and checks that they stay equal.
@@ -83,7 +86,7 @@ pub fn fold(bytes: &[u8]) {
         for command in log.step(&mut script, &first) {
             let before = (first.now(), first.cycle());
             let applied = first.apply(&command.head, &SharedBody::of(&command.body));
-            assert!(before <= (first.now(), first.cycle()), "neither time nor cycles go back");
+            assert!(before <= (first.now(), first.cycle()), "time and cycle number never decrease");
             applied.changes.iter().for_each(|change| log.note(change));
             let again = second.apply(&command.head, &SharedBody::of(&command.body));
             assert_eq!(applied, again, "equal logs give equal changes");
@@ -135,7 +138,7 @@ pub(crate) fn new_cycle(me: usize) -> Cycle {
         me: place(me),
         key: WORLD.replicas[me].clone(),
     };
-    Cycle::new(config).expect("the genesis is sound")
+    Cycle::new(config).expect("the genesis is valid")
 }
 
 /// Generates blocks until they hold `commands` commands or the script ends, and commits each block to
@@ -222,7 +225,7 @@ impl Log {
             }
             Change::HeadDerived(head) => {
                 let newest = self.heads.insert(head.shard, head.number).unwrap_or(HeadNumber::ZERO);
-                assert!(newest <= head.number, "heads do not go back");
+                assert!(newest <= head.number, "head numbers never decrease");
             }
             Change::WindowClosed(_)
             | Change::TimeMoved(_)
@@ -511,10 +514,10 @@ fn desired(script: &mut Script<'_>) -> DesiredState {
         1 => DesiredState::Paused {},
         2 => DesiredState::Running {},
         3 => DesiredState::Number { value: u32::from(script.byte()) },
-        4 => DesiredState::Chosen { choice: ShortName::new("v11").expect("it is one") },
+        4 => DesiredState::Chosen { choice: ShortName::new("v11").expect("the name is valid") },
         5 => DesiredState::Untold {},
         6 => DesiredState::Told {
-            policy: ShortName::new("backlog").expect("it is one"),
+            policy: ShortName::new("backlog").expect("the name is valid"),
             since: UnixMillis::new(script.number()),
         },
         _ => DesiredState::Retried {
@@ -590,7 +593,7 @@ pub fn receipt(plan: &Plan, counter: u64, agent: &SecretKey) -> Vec<u8> {
         Outcome::Refused { why: Refusal::Precondition },
         Outcome::Reverted {},
     ];
-    let outcome = usize::try_from(counter % outcomes.len() as u64).expect("there are four");
+    let outcome = usize::try_from(counter % outcomes.len() as u64).expect("the index is below four");
     let receipt = Receipt {
         v: 1,
         cluster: plan.cluster,

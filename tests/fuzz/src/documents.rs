@@ -22,7 +22,7 @@ pub fn envelopes(bytes: &[u8]) {
     let decoded = Envelope::from_json(bytes);
     if let Ok(envelope) = &decoded {
         let again = Envelope::from_json(&envelope.to_json());
-        assert_eq!(again.as_ref(), Ok(envelope), "an envelope reads back as itself");
+        assert_eq!(again.as_ref(), Ok(envelope), "an envelope round-trips");
     }
     let taken = [
         Certified::<Plan>::verify(bytes, committee).is_ok(),
@@ -33,7 +33,7 @@ pub fn envelopes(bytes: &[u8]) {
         VerifiedOperatorRequest::verify(bytes, WORLD.root.operators(), committee.cluster(), Epoch::new(1))
             .is_ok(),
     ];
-    assert!(decoded.is_ok() || taken == [false; 6], "what is not an envelope is no document");
+    assert!(decoded.is_ok() || taken == [false; 6], "an invalid envelope is never accepted as a document");
 }
 
 /// Signs an arbitrary body with all required keys and verifies it. The first byte selects the document type.
@@ -105,7 +105,10 @@ pub fn answers(bytes: &[u8]) {
     drop(serde_json::from_slice::<StatusSnapshot>(bytes));
     if let Ok(state) = AgentState::from_bytes(bytes, &WORLD.roots(), &WORLD.target(1)) {
         let again = AgentState::from_bytes(&state.to_bytes(), &WORLD.roots(), &WORLD.target(1));
-        assert!(again.is_ok_and(|again| again.to_bytes() == state.to_bytes()), "an agent's state reads back");
+        assert!(
+            again.is_ok_and(|again| again.to_bytes() == state.to_bytes()),
+            "an agent's state round-trips"
+        );
     }
     if let Some((key, rest)) = bytes.split_first_chunk::<32>()
         && let Ok(key) = PublicKey::from_bytes(key)

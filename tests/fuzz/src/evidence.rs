@@ -22,7 +22,7 @@ pub fn evidence(bytes: &[u8]) {
     let mut script = Script::new(bytes);
     assert!(
         VerifiedCase::verify(bytes.get(1..).unwrap_or_default(), WORLD.committee()).is_err(),
-        "nobody has signed a case"
+        "arbitrary bytes never verify as a signed case"
     );
     let read = match script.pick(3) {
         0 => VerifiedEvidence::from_json(script.rest(), WORLD.committee()).ok(),
@@ -31,7 +31,7 @@ pub fn evidence(bytes: &[u8]) {
     };
     if let Some(read) = read {
         let again = VerifiedEvidence::from_json(&read.to_json(), WORLD.committee());
-        assert_eq!(again.as_ref(), Ok(&read), "evidence reads back as itself");
+        assert_eq!(again.as_ref(), Ok(&read), "evidence round-trips");
     }
 }
 
@@ -81,7 +81,7 @@ fn sign_value(
     protocol: u8,
     body: &impl BorshSerialize,
 ) -> SignedStatement {
-    sign(key, kind, protocol, &borsh::to_vec(body).expect("memory takes all"))
+    sign(key, kind, protocol, &borsh::to_vec(body).expect("writing to memory does not fail"))
 }
 
 fn sign(key: &SecretKey, kind: StatementKind, protocol: u8, body: &[u8]) -> SignedStatement {

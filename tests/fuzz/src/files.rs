@@ -24,15 +24,15 @@ pub fn policies(bytes: &[u8]) {
     let agents = file.targets().map(|target| (target.clone(), agent)).collect();
     let completion = Completion { rules: Rules::NEWEST, agents, owner: Some("owner-0".to_owned()) };
     let Ok(genesis) = file.genesis(&completion) else { return };
-    genesis.check().expect("a policy file that is taken makes a sound genesis");
+    genesis.check().expect("an accepted policy file yields a valid genesis");
     let again = PolicyFile::parse("again.toml", &policy_text(&genesis))
-        .expect("a genesis is written as a correct file");
+        .expect("a genesis is written as a valid policy file");
     assert_eq!(
-        again.genesis(&completion).expect("it is complete"),
+        again.genesis(&completion).expect("the written policy file is complete"),
         genesis,
-        "a genesis reads back as itself"
+        "a genesis round-trips"
     );
-    let bytes = borsh::to_vec(&genesis).expect("memory takes all");
+    let bytes = borsh::to_vec(&genesis).expect("writing to memory does not fail");
     assert_eq!(borsh::from_slice::<Genesis>(&bytes).ok(), Some(genesis));
 }
 
@@ -53,7 +53,7 @@ pub fn tables(bytes: &[u8]) {
         drop(row.time());
         for column in table.others() {
             if let Ok(Some(number)) = row.number(column) {
-                assert!(number.parse::<f64>().is_ok(), "{number:?} is told as a number");
+                assert!(number.parse::<f64>().is_ok(), "{number:?} was returned as a number but is not one");
             }
         }
     }

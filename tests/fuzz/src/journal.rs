@@ -41,10 +41,18 @@ pub fn records(bytes: &[u8]) {
     while !script.is_over() {
         let entry = script.bytes();
         if let Ok(seal) = borsh::from_slice::<Seal>(entry) {
-            assert_eq!(borsh::to_vec(&seal).expect("memory takes all"), entry, "a note has one encoding");
+            assert_eq!(
+                borsh::to_vec(&seal).expect("writing to memory does not fail"),
+                entry,
+                "a note has one encoding"
+            );
         }
         let Ok(record) = borsh::from_slice::<Record>(entry) else { continue };
-        assert_eq!(borsh::to_vec(&record).expect("memory takes all"), entry, "a record has one encoding");
+        assert_eq!(
+            borsh::to_vec(&record).expect("writing to memory does not fail"),
+            entry,
+            "a record has one encoding"
+        );
         if recovery.record(record).is_err() {
             return;
         }
@@ -64,13 +72,13 @@ pub fn segments(bytes: &[u8]) {
     };
     let mut written = Vec::new();
     let (mut journal, _) =
-        Journal::open(files.clone(), config, |_| {}).expect("an empty folder is a new journal");
+        Journal::open(files.clone(), config, |_| {}).expect("an empty directory opens as a new journal");
     for _ in 0..script.pick(MOST_ENTRIES) {
         let (kind, length) = (script.byte(), usize::from(script.byte()));
         let payload = script.take(length).to_vec();
-        let _ = journal.append(kind, &payload).expect("memory takes all");
+        let _ = journal.append(kind, &payload).expect("writing to memory does not fail");
         if script.flag() {
-            journal.sync().expect("memory is durable");
+            journal.sync().expect("syncing an in-memory file does not fail");
         }
         written.push((kind, payload));
     }
@@ -89,10 +97,13 @@ pub fn segments(bytes: &[u8]) {
         } else {
             shown.is_empty() || written.windows(shown.len()).any(|run| run == shown)
         };
-        assert!(is_run, "what is shown was appended, in that order");
+        assert!(is_run, "the recovered entries were appended, in that order");
         let mut again = 0;
         let reopened = Journal::open(files, config, |_| again += 1);
-        assert!(reopened.is_ok() && again == shown.len(), "what was opened once opens again");
+        assert!(
+            reopened.is_ok() && again == shown.len(),
+            "a journal that opened once opens again with as many entries"
+        );
     }
 }
 
@@ -127,7 +138,7 @@ impl Files {
 }
 
 fn missing(name: &str) -> DiskError {
-    DiskError::Io { name: name.to_owned(), error: "there are no such bytes".to_owned() }
+    DiskError::Io { name: name.to_owned(), error: "no such file or byte range".to_owned() }
 }
 
 impl Disk for Files {

@@ -116,7 +116,7 @@ pub fn run_within_its_bound(target: &Target, input: &[u8], allocator: &PeakAlloc
     let (held, most) = (run_counted(target, input, allocator), target.bound(input));
     assert!(
         held <= most,
-        "{} bytes of {} took {held} bytes of memory; at most {most} are allowed",
+        "a {}-byte input to {} used {held} bytes of memory; the limit is {most}",
         input.len(),
         target.name
     );

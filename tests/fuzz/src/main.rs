@@ -6,10 +6,10 @@ use std::{fs, path::PathBuf};
 use anyhow::Context as _;
 
 fn main() -> anyhow::Result<()> {
-    let folder: PathBuf = std::env::args_os().nth(1).context("usage: quorate-fuzz FOLDER")?.into();
+    let folder: PathBuf = std::env::args_os().nth(1).context("usage: quorate-fuzz DIRECTORY")?.into();
     for target in quorate_fuzz::TARGETS {
         let corpus = folder.join(target.name);
-        fs::create_dir_all(&corpus).with_context(|| format!("cannot make {}", corpus.display()))?;
+        fs::create_dir_all(&corpus).with_context(|| format!("cannot create {}", corpus.display()))?;
         for entry in fs::read_dir(&corpus)? {
             let path = entry?.path();
             if path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("seed-")) {

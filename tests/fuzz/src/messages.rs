@@ -39,7 +39,7 @@ pub fn frames(bytes: &[u8]) {
     while let Ok(Some(frame)) = Frame::take(&mut arrived) {
         again.extend(frame.to_bytes());
     }
-    assert_eq!(bytes.get(..again.len()), Some(again.as_slice()), "frames are encoded as they came");
+    assert_eq!(bytes.get(..again.len()), Some(again.as_slice()), "frames re-encode to the received bytes");
 }
 
 /// Decodes the input as the payload of one data frame, and delivers it.
@@ -50,9 +50,17 @@ pub fn messages(bytes: &[u8]) {
     } else {
         None
     };
-    assert_eq!(task::batch_in(&bytes.to_vec().into()).as_ref(), commands, "a link reads batches alike");
+    assert_eq!(
+        task::batch_in(&bytes.to_vec().into()).as_ref(),
+        commands,
+        "the link layer decodes the same batch"
+    );
     let Ok(frame) = decoded else { return };
-    assert_eq!(borsh::to_vec(&frame).expect("memory takes all"), bytes, "a message has one encoding");
+    assert_eq!(
+        borsh::to_vec(&frame).expect("writing to memory does not fail"),
+        bytes,
+        "a message has one encoding"
+    );
     let committee = WORLD.committee();
     match frame {
         task::Frame::Consensus(message) => {
@@ -65,7 +73,7 @@ pub fn messages(bytes: &[u8]) {
             batches.sent(Millis::ZERO, &Message::Commands(batch()));
             batches.handle(Millis::ZERO, place(1), message);
             batches.handle_timer(Millis::from_secs(1));
-            assert_eq!(batches.next_timeout(), None, "nothing waits for ever");
+            assert_eq!(batches.next_timeout(), None, "no message waits forever for a batch");
         }
         task::Frame::Endorsement(endorsement) => {
             let mut collector = Collector::new(Arc::new(committee.clone()), place(0));
@@ -77,7 +85,7 @@ pub fn messages(bytes: &[u8]) {
 
 /// Returns the batch that the receiver of a proposal outline already has.
 fn batch() -> Vec<Command> {
-    (0..4).map(|number| Command::new([number], []).expect("it is small")).collect()
+    (0..4).map(|number| Command::new([number], []).expect("the command is within the size limit")).collect()
 }
 
 /// Returns a proposal outline that refers to the result of `batch` instead of carrying its commands.
@@ -87,7 +95,7 @@ pub(crate) fn outline() -> task::Frame {
     let whole = Message::Proposal(Proposal { block, entry: None, signature: Signature::from_bytes([0; 64]) });
     let mut leader = Batches::new(place(1), 0);
     leader.sent(Millis::ZERO, &Message::Commands(batch()));
-    task::Frame::Batch(leader.outline(Millis::ZERO, place(0), &whole).expect("it has the batch"))
+    task::Frame::Batch(leader.outline(Millis::ZERO, place(0), &whole).expect("the leader has the batch"))
 }
 
 fn verify(message: Message, committee: &Committee) {
@@ -163,7 +171,7 @@ fn proves(evidence: Evidence) {
 
 /// Returns a snapshot of an application state. The replica under test has state 0.
 fn state(which: u8) -> Snapshot {
-    Snapshot::of(&[which]).expect("it is small")
+    Snapshot::of(&[which]).expect("the state is within the size limit")
 }
 
 /// Three Byzantine peers of the replica under test, which sign whatever the script selects.
@@ -198,7 +206,8 @@ pub fn replica(bytes: &[u8]) {
             }
             2 => {
                 let command = Command::new(script.take(8).to_vec(), script.take(4).to_vec());
-                let _ = core.handle(now, Input::Submit(command.expect("it is small")));
+                let _ =
+                    core.handle(now, Input::Submit(command.expect("the command is within the size limit")));
             }
             _ => {
                 let (from, message) = peers.message(&mut script, core.view());
@@ -216,10 +225,10 @@ pub fn replica(bytes: &[u8]) {
     }
     let mut recovery = Recovery::new(config(0));
     for record in records {
-        recovery.record(record).expect("a replica reads its own journal back");
+        recovery.record(record).expect("a replica recovers from its own journal");
     }
     let (read, committed) = (recovery.finish().committed_height(), core.committed_height());
-    assert_eq!(read, committed, "what was committed is read back");
+    assert_eq!(read, committed, "recovery restores the committed height");
 }
 
 fn votes_once_a_view(records: &[Record]) {
@@ -264,7 +273,7 @@ impl Peers {
             13 => {
                 let (height, which) = (self.certificate(script).height, script.byte() % 2);
                 let chunk = borsh::to_vec(&(vec![script.byte() % 2], Vec::<Digest>::new()));
-                let chunk = borsh::from_slice(&chunk.expect("memory takes all"));
+                let chunk = borsh::from_slice(&chunk.expect("writing to memory does not fail"));
                 let root = state(which).id().root();
                 Message::Chunks(Chunks { height, root, first: 0, chunks: chunk.into_iter().collect() })
             }
@@ -279,7 +288,7 @@ impl Peers {
             }
             _ => {
                 let message = self.proposal(script, view);
-                let mut bytes = borsh::to_vec(&message).expect("memory takes all");
+                let mut bytes = borsh::to_vec(&message).expect("writing to memory does not fail");
                 script.mutate(&mut bytes);
                 return (from, borsh::from_slice(&bytes).ok());
             }
@@ -307,7 +316,8 @@ impl Peers {
         let certificate = self.certify(script, view, block.height(), block.id());
         self.certificates.push(certificate);
         let entry = self.entry(script, view);
-        let certificates = borsh::to_vec(&(block.justify(), &entry)).expect("memory takes all");
+        let certificates =
+            borsh::to_vec(&(block.justify(), &entry)).expect("writing to memory does not fail");
         let said = (view, block.id(), Digest::of(&certificates));
         let signature = self.sign(leader, StatementKind::Proposal, &said);
         Message::Proposal(Proposal { block, entry, signature })
@@ -392,11 +402,11 @@ impl Peers {
         self.committee
             .replicas()
             .nth(usize::try_from(view.number() % REPLICAS as u64).unwrap_or(0))
-            .expect("it is below n")
+            .expect("the index is below the committee size")
     }
 
     fn sign(&self, signer: ReplicaIndex, kind: StatementKind, body: &impl BorshSerialize) -> Signature {
-        let body = borsh::to_vec(body).expect("memory takes all");
+        let body = borsh::to_vec(body).expect("writing to memory does not fail");
         let key = &WORLD.replicas[signer.as_usize()];
         key.sign(&statement_bytes(kind, &self.committee.consensus_domain(), &body))
     }
@@ -415,7 +425,7 @@ fn commands(script: &mut Script<'_>) -> Vec<Command> {
     let count = usize::from(b"\0\0\0\x01\x01\x02\x03"[script.pick(7)]);
     let one = |_| {
         let (head, body) = (script.take(4).to_vec(), script.take(2).to_vec());
-        Command::new(head, body).expect("it is small")
+        Command::new(head, body).expect("the command is within the size limit")
     };
     (0..count).map(one).collect()
 }
@@ -461,16 +471,19 @@ pub fn endorsements(bytes: &[u8]) {
                     certified.insert(subject);
                 }
                 Certification::Proven(evidence) => {
-                    assert_ne!(evidence.offender(), place(0), "nobody contradicts himself");
+                    assert_ne!(evidence.offender(), place(0), "the local replica never contradicts itself");
                     proves(evidence);
                 }
                 Certification::Contradicted { by, .. } => {
-                    assert_ne!(by, place(0), "nobody contradicts himself");
+                    assert_ne!(by, place(0), "the local replica never contradicts itself");
                 }
             }
         }
     }
-    assert!(collector.own().iter().all(|own| own.signer == place(0)), "only own endorsements are sent again");
+    assert!(
+        collector.own().iter().all(|own| own.signer == place(0)),
+        "only the local replica's endorsements are resent"
+    );
 }
 
 fn subject(script: &mut Script<'_>) -> Subject {

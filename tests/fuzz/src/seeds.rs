@@ -57,7 +57,7 @@ fn seed(target: &'static str, name: impl Into<String>, bytes: impl Into<Vec<u8>>
 }
 
 fn encoded(value: &impl borsh::BorshSerialize) -> Vec<u8> {
-    borsh::to_vec(value).expect("memory takes all")
+    borsh::to_vec(value).expect("writing to memory does not fail")
 }
 
 /// Prefixes `bytes` with their length, which is the form that a script reads.
@@ -148,7 +148,8 @@ impl Run {
         let mut underway: VecDeque<(usize, usize, Message)> = VecDeque::new();
         for round in 0..6_u8 {
             let now = Millis::from_secs(u64::from(round) * 20);
-            let command = Command::new(vec![round], vec![b'x'; 8]).expect("it is small");
+            let command =
+                Command::new(vec![round], vec![b'x'; 8]).expect("the command is within the size limit");
             let _ = cores[usize::from(round) % REPLICAS].handle(now, Input::Submit(command));
             for (me, core) in cores.iter_mut().enumerate() {
                 run.carry_out(me, core, &mut underway);
@@ -190,7 +191,8 @@ impl Run {
                 }
                 Output::Commit(committed) => {
                     let height = committed.block.height();
-                    let state = Snapshot::of(&height.number().to_le_bytes()).expect("it is small");
+                    let state = Snapshot::of(&height.number().to_le_bytes())
+                        .expect("the state is within the size limit");
                     let (snapshot, installed) = (state.id(), core.installed());
                     let _ = core.handle(Millis::ZERO, Input::StateAt { height, snapshot, installed });
                 }
@@ -241,12 +243,16 @@ fn documents() -> Vec<Seed> {
     let list =
         |name: &str, envelope: &[u8]| format!("{{\"{name}\":[{}]}}", String::from_utf8_lossy(envelope));
     let body_of = |envelope: &[u8]| {
-        quorate_types::Envelope::from_json(envelope).expect("it is one").unverified_body().to_vec()
+        quorate_types::Envelope::from_json(envelope)
+            .expect("the envelope is valid")
+            .unverified_body()
+            .to_vec()
     };
     let body = |kind: u8, body: Vec<u8>| [&[kind], body.as_slice()].concat();
     let state = AgentState::new(WORLD.committee().cluster(), WORLD.target(1));
     let (key, signature) = (agent.public().to_bytes(), agent.sign(b"message"));
-    let proven = VerifiedEvidence::verify(double_vote(1, 7), WORLD.committee()).expect("it is proven");
+    let proven =
+        VerifiedEvidence::verify(double_vote(1, 7), WORLD.committee()).expect("the evidence verifies");
     // The view, height and block of a certificate without signatures, followed by no timeout certificate.
     let certificates = encoded(&(3_u64, 2_u64, Digest::of(b"block"), 0_u32, false));
     // Two votes of the first replica for different blocks in view 1.
@@ -315,7 +321,7 @@ fn telemetry() -> Vec<Seed> {
         ("temporal", include_bytes!("../../data/temporal-delta.otlp.gz")),
     ];
     for (name, packed) in recorded {
-        let requests = recording::parse(Path::new(name), *packed).expect("it is a recording");
+        let requests = recording::parse(Path::new(name), *packed).expect("the file is a valid recording");
         let small =
             requests.iter().filter(|request| request.body.len() < MOST_BODY_BYTES && request.is_metrics());
         // One request per size class and kind is enough, because fuzzing finds the cases in between.
@@ -334,7 +340,7 @@ fn telemetry() -> Vec<Seed> {
         }
     }
     let written = include_bytes!("../../data/prometheus-remote-write.gz").as_slice();
-    let written = recording::parse(Path::new("written"), written).expect("it is a recording");
+    let written = recording::parse(Path::new("written"), written).expect("the file is a valid recording");
     seeds.extend(written.iter().step_by(5).map(|request| {
         seed("remote_write", format!("prometheus{}", request.n), [&[0], request.body.as_slice()].concat())
     }));
@@ -356,7 +362,7 @@ fn written_series() -> Vec<u8> {
     let sample = |bits: u64| {
         let time = (0..6).map(|place| {
             let more = if place < 5 { 0x80 } else { 0 };
-            u8::try_from((NOW.as_millis() >> (7 * place)) & 0x7f).expect("seven bits") | more
+            u8::try_from((NOW.as_millis() >> (7 * place)) & 0x7f).expect("the value has seven bits") | more
         });
         let time: Vec<u8> = time.collect();
         field(0x12, &[&[0x09], bits.to_le_bytes().as_slice(), &[0x10], &time].concat())
@@ -405,7 +411,7 @@ fn request(n: u64, body: Vec<u8>) -> RecordedRequest {
 
 fn packed(requests: &[RecordedRequest]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    recording::pack(requests, &mut bytes).expect("memory takes all");
+    recording::pack(requests, &mut bytes).expect("writing to memory does not fail");
     bytes
 }
 
@@ -454,7 +460,8 @@ fn scripts() -> Vec<Seed> {
         0, 1, 1, 7, b's', b'h', b'a', b'r', b'd', b'=', b'0', 0, 0, 0, 1, 1, 1, 11, b't', b'a', b'r', b'g',
         b'e', b't', b'=', b'p', b'o', b'o', b'l', 0, 0, 0, 4, 0, 0, 0, 1, 1, 3, 0, 5, 0, 0, 0, 2, 9, 1,
     ];
-    let evidence = VerifiedEvidence::verify(double_vote(1, 1), WORLD.committee()).expect("it is proven");
+    let evidence =
+        VerifiedEvidence::verify(double_vote(1, 1), WORLD.committee()).expect("the evidence verifies");
     let digest = evidence.digest().to_string();
     let proven = [&[8, 1, 0, 0, 0, 0, 0, 9, 1, 0, 64], digest.as_bytes(), &[0, 0, 0]].concat();
     vec![

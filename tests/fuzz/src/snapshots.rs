@@ -31,14 +31,14 @@ pub fn snapshots(bytes: &[u8]) {
             return;
         }
     }
-    restored.install(&snapshot).expect("a cycle takes another's snapshot");
-    assert_eq!(restored.root(), cycle.root(), "a snapshot is the whole state");
+    restored.install(&snapshot).expect("a cycle accepts another cycle's snapshot");
+    assert_eq!(restored.root(), cycle.root(), "a snapshot contains the whole state");
     for block in blocks_of(&mut log, &mut script, &mut cycle, MOST_COMMANDS) {
         restored.commit(&block);
         restored.tick(UnixMillis::new(log.now));
     }
     drop(outputs(&mut restored, &mut other));
-    assert_eq!(restored.root(), cycle.root(), "what goes on from a snapshot is what gave it");
+    assert_eq!(restored.root(), cycle.root(), "the restored cycle stays equal to the original");
 }
 
 /// Tries to install arbitrary bytes as a snapshot.
@@ -47,6 +47,6 @@ pub fn bytes(bytes: &[u8]) {
     let before = cycle.root();
     match cycle.install(bytes) {
         Ok(()) => assert_eq!(cycle.snapshot(), bytes, "a snapshot has one encoding"),
-        Err(_) => assert_eq!(cycle.root(), before, "what is refused changes nothing"),
+        Err(_) => assert_eq!(cycle.root(), before, "a rejected snapshot does not change the state"),
     }
 }

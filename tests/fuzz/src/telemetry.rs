@@ -60,7 +60,7 @@ pub fn otlp_compressed(bytes: &[u8]) {
         let mut writer = ZlibEncoder::new(Vec::new(), Compression::fast());
         writer.write_all(body).and_then(|()| writer.finish())
     };
-    let compressed = decode(&compressed.expect("memory takes all"), Some(encoding));
+    let compressed = decode(&compressed.expect("writing to memory does not fail"), Some(encoding));
     assert_eq!(compressed.map(|batch| told(&batch)), decode(body, None).map(|batch| told(&batch)));
 }
 
@@ -71,7 +71,7 @@ pub fn remote_write(bytes: &[u8]) {
     let body = if how & 1 == 0 {
         body
     } else {
-        compressed = snap::raw::Encoder::new().compress_vec(body).expect("memory takes all");
+        compressed = snap::raw::Encoder::new().compress_vec(body).expect("writing to memory does not fail");
         &compressed
     };
     if let Ok(batch) = Form::RemoteWrite.decode(body, Some("snappy"), MOST_BYTES) {
@@ -102,21 +102,20 @@ fn observe(batch: &Batch) {
     let mut monitor = Monitor::new(MonitorParameters::of(Rules::NEWEST, parameters), NOW);
     let ingested = monitor.ingest(batch, NOW);
     let refused: u64 = ingested.rejected.values().sum();
-    assert!(ingested.accepted + refused >= batch.len() as u64, "every point is taken or refused");
+    assert!(ingested.accepted + refused >= batch.len() as u64, "every point is either accepted or rejected");
     drop(monitor.ingest(batch, NOW));
     let window = WindowIndex::containing(NOW, parameters.window);
-    let closed = monitor.close(window).expect("it is open");
+    let closed = monitor.close(window).expect("the window is open");
     assert_eq!(closed.window, window);
-    let body = borsh::to_vec(&closed.summary).expect("memory takes all");
-    assert_eq!(borsh::from_slice(&body).ok(), Some(closed.summary), "a report reads back as itself");
+    let body = borsh::to_vec(&closed.summary).expect("writing to memory does not fail");
+    assert_eq!(borsh::from_slice(&body).ok(), Some(closed.summary), "a report round-trips");
 }
 
 /// Parses the input as a packed recording and checks that it round-trips.
 pub fn recordings(bytes: &[u8]) {
     let Ok(requests) = recording::parse(Path::new("fuzz"), bytes) else { return };
     let mut packed = Vec::new();
-    recording::pack(&requests, &mut packed).expect("memory takes all");
-    let again =
-        recording::parse(Path::new("fuzz"), packed.as_slice()).expect("what was packed is a recording");
-    assert_eq!(again, requests, "a recording reads back as itself");
+    recording::pack(&requests, &mut packed).expect("writing to memory does not fail");
+    let again = recording::parse(Path::new("fuzz"), packed.as_slice()).expect("a packed recording parses");
+    assert_eq!(again, requests, "a recording round-trips");
 }

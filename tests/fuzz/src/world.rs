@@ -53,7 +53,7 @@ impl World {
         let genesis = genesis(&agents);
         let root = root(&replicas, &owners, &operators, &genesis);
         let envelope = sealed(ROOT_TYPE, root.to_bytes(), &owners);
-        let root = VerifiedRoot::first(&envelope).expect("the world's root verifies");
+        let root = VerifiedRoot::first(&envelope).expect("the test cluster's root verifies");
         Self { replicas, operators, agents, owners, genesis, root }
     }
 
@@ -73,7 +73,7 @@ impl World {
     #[must_use]
     pub fn state(&self) -> State {
         let operators = self.root.operators().clone();
-        State::new(self.genesis.clone(), self.committee().clone(), operators).expect("the genesis is sound")
+        State::new(self.genesis.clone(), self.committee().clone(), operators).expect("the genesis is valid")
     }
 
     /// Returns the ID of the genesis target at this index. The index wraps around, and one value selects an
@@ -104,11 +104,11 @@ pub fn sealed<'a>(
 }
 
 fn genesis(agents: &[SecretKey]) -> Genesis {
-    let file = PolicyFile::parse("world.toml", POLICIES).expect("the world's policies are correct");
+    let file = PolicyFile::parse("world.toml", POLICIES).expect("the test cluster's policies are valid");
     let agent = agents.first().expect("there are agents").public();
     let agents: BTreeMap<TargetId, _> = file.targets().map(|target| (target.clone(), agent)).collect();
     let completion = Completion { rules: Rules::NEWEST, agents, owner: Some("owner-0".to_owned()) };
-    file.genesis(&completion).expect("the world's policies are complete")
+    file.genesis(&completion).expect("the test cluster's policies are complete")
 }
 
 fn root(replicas: &[SecretKey], owners: &[SecretKey], operators: &[SecretKey], genesis: &Genesis) -> Root {

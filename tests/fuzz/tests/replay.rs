@@ -35,11 +35,14 @@ fn corpus() -> PathBuf {
 fn inputs(target: &Target, seeds: &[Seed]) -> Vec<(String, Vec<u8>)> {
     let entries = fs::read_dir(corpus().join(target.name)).expect("each target has a corpus");
     let mut paths: Vec<PathBuf> =
-        entries.map(|entry| entry.expect("a folder can be listed").path()).collect();
+        entries.map(|entry| entry.expect("the corpus directory is readable").path()).collect();
     paths.sort();
     let stored = paths.into_iter().map(|path| {
         let name = path.display().to_string();
-        assert!(name.ends_with(".bin"), "{name}: a text would be held to the rules of texts");
+        assert!(
+            name.ends_with(".bin"),
+            "{name}: corpus files must end in .bin, or the tidy rules for text files would apply to them"
+        );
         (name, fs::read(path).expect("a file can be read"))
     });
     let seeds = seeds.iter().filter(|(of, ..)| *of == target.name);
@@ -56,7 +59,7 @@ fn no_input_panics_or_takes_more_memory_than_its_bound() {
     for target in TARGETS {
         target.warm_up();
         let inputs = inputs(target, &seeds);
-        assert!(inputs.len() >= 2, "{} has inputs", target.name);
+        assert!(inputs.len() >= 2, "{} needs at least two inputs", target.name);
         for (name, input) in inputs {
             bytes += input.len();
             // The test harness captures this output and shows it on failure.
@@ -65,12 +68,12 @@ fn no_input_panics_or_takes_more_memory_than_its_bound() {
             for round in 0..changed {
                 let mut input = input.clone();
                 Script::new(&noise(round, &input)).mutate(&mut input);
-                println!("{name} changed {round}");
+                println!("{name}, mutation {round}");
                 run_within_its_bound(target, &input, &ALLOCATOR);
             }
         }
     }
-    assert!(bytes <= MOST_CORPUS_BYTES, "{bytes} bytes of corpora");
+    assert!(bytes <= MOST_CORPUS_BYTES, "the corpora total {bytes} bytes, which exceeds the limit");
 }
 
 /// Returns pseudo-random bytes that depend only on the input and the round.

@@ -66,7 +66,8 @@ impl Ballots {
     ) {
         match request {
             OperatorAction::ChangePolicies { policies, .. } => {
-                let wanted = policies.policies(&self.in_force).expect("it may take effect");
+                let wanted =
+                    policies.policies(&self.in_force).expect("the request was checked before it was applied");
                 self.wanted.insert(by, (wanted.clone(), until));
                 self.wanted.retain(|_, (_, until)| now.is_none_or(|now| now <= *until));
                 let alike = self.wanted.iter().filter(|(_, (other, _))| *other == wanted);
@@ -94,13 +95,17 @@ impl Ballots {
     /// # Errors
     /// Fails if the model expects no change, different policies or different signers.
     pub(crate) fn told(&mut self, change: &PolicyChange) -> Result<(), String> {
-        let signers = self.untold.take().ok_or("policies changed that too few owners signed for")?;
+        let signers =
+            self.untold.take().ok_or("the policies changed, but too few owners signed the change")?;
         let names: BTreeSet<String> = signers.into_iter().map(operator_name).collect();
         if change.after != self.in_force {
-            return Err("other policies are in force than those that were signed for".to_owned());
+            return Err("the policies in force differ from the signed ones".to_owned());
         }
         if change.signed_by.keys().cloned().collect::<BTreeSet<_>>() != names {
-            return Err(format!("{names:?} signed for the policies, not {:?}", change.signed_by));
+            return Err(format!(
+                "expected the policy change to be signed by {names:?}, but the fold reported {:?}",
+                change.signed_by
+            ));
         }
         Ok(())
     }
@@ -112,7 +117,7 @@ impl Ballots {
     pub(crate) fn settled(&self) -> Result<(), String> {
         match &self.untold {
             None => Ok(()),
-            Some(signers) => Err(format!("{signers:?} signed for policies that are not in force")),
+            Some(signers) => Err(format!("{signers:?} signed a policy change, but it did not take effect")),
         }
     }
 }

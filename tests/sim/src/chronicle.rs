@@ -74,7 +74,7 @@ impl Chronicle {
             .facts
             .iter()
             .find(|fact| harms(fact) && fact.replica().is_some_and(|it| scenario.is_sound(it)));
-        harm.map(|fact| format!("a sound replica pays: {fact}"))
+        harm.map(|fact| format!("a correct replica was penalized: {fact}"))
     }
 
     /// Returns all conduct facts in order, each with its block's record.

@@ -21,7 +21,8 @@ pub const TROUBLE_MS: u64 = 300_000;
 pub const SUBJECT: ReplicaIndex = ReplicaIndex::new(1);
 
 /// The header rows of the Markdown table.
-pub const HEADING: &str = "| r1 | seen, after seconds | followed | highest threat | in the end | honest ones noted |\n|---|---|---|---|---|---|";
+pub const HEADING: &str = "| r1 | detected (seconds) | responses | highest threat level | final state | honest replicas flagged \
+     |\n|---|---|---|---|---|---|";
 
 /// Returns a scenario with only honest replicas and no faults.
 #[must_use]
@@ -54,8 +55,8 @@ pub fn rows(protocol: Protocol) -> impl Iterator<Item = Row> {
     let cut = |from, to| (0, Fault::Cut { from, to, for_ms });
     let troubles = [
         ("honest", vec![]),
-        ("honest, away for 15 s", vec![crash(15_000)]),
-        ("honest, away for 2 min", vec![crash(120_000)]),
+        ("honest, down for 15 s", vec![crash(15_000)]),
+        ("honest, down for 2 min", vec![crash(120_000)]),
         ("honest, 600 ms slower", vec![(0, Fault::Slow { replica: SUBJECT, by_ms: 600, for_ms })]),
         ("honest, no link to r2", vec![cut(SUBJECT, other), cut(other, SUBJECT)]),
     ];
@@ -161,8 +162,8 @@ pub fn table(rows: &[Row]) -> String {
         format!("{} to {} ms", times().min().unwrap_or(0), times().max().unwrap_or(0))
     });
     format!(
-        "{HEADING}\n{}\n\nAll replicas had logged the first evidence {evidence} after one saw it, and knew an adversary's patterns \
-         {patterns} after their windows' ends.\n",
+        "{HEADING}\n{}\n\nAll replicas had logged the first evidence {evidence} after one detected it, \
+         and had recorded an adversary's patterns {patterns} after the end of their window.\n",
         lines.join("\n")
     )
 }

@@ -354,16 +354,16 @@ mod tests {
         let (mut lost, mut kept, mut changed) = (0, 0, 0);
         for seed in 0..200 {
             let mut disk = SimDisk::new(Stream::new(seed, Cause::Disk, 0));
-            disk.create("a").expect("new");
-            disk.append("a", b"synced").expect("there");
-            disk.sync("a").expect("there");
-            disk.sync_folder().expect("there");
-            disk.append("a", b"unsynced").expect("there");
+            disk.create("a").expect("the file is new");
+            disk.append("a", b"synced").expect("the file exists");
+            disk.sync("a").expect("the file exists");
+            disk.sync_folder().expect("the directory syncs");
+            disk.append("a", b"unsynced").expect("the file exists");
             assert!(disk.holds_durably(b"synced"));
             assert!(!disk.holds_durably(b"dun"), "seed {seed}");
             disk.crash(Crash::Power);
             let length = usize::try_from(disk.len("a").expect("its name was synced")).expect("short");
-            let bytes = disk.read("a", 0, length).expect("whole");
+            let bytes = disk.read("a", 0, length).expect("the range is within the file");
             assert!(bytes.starts_with(b"synced"), "seed {seed}");
             lost += usize::from(bytes.len() < 14);
             kept += usize::from(bytes == b"syncedunsynced");

@@ -242,14 +242,17 @@ impl Epochs {
                 };
                 let stand: Vec<String> = self.members.iter().map(stands).collect();
                 let waiting = self.waiting.len();
-                return Err(format!("{waiting} commands wait in the last epoch: {}", stand.join("; ")));
+                return Err(format!(
+                    "{waiting} commands are still pending in the last epoch: {}",
+                    stand.join("; ")
+                ));
             }
             if let Some(trace) = &mut trace {
                 trace(&format!("{at_ms:>7} ms {:.200}", format!("{event:?}")));
             }
             self.happen(event)?;
         }
-        Err("nothing happens any more".to_owned())
+        Err("the event queue is empty, but the run has not finished".to_owned())
     }
 
     fn newest(&self) -> u64 {
@@ -333,7 +336,7 @@ impl Epochs {
             Err(_) if from_traitor => return Ok(false),
             // A lost replica that came back may have committed more than those that closed the epoch.
             Err(EndingError::WouldRollBack { .. }) if member.closed.is_none() => return Ok(false),
-            Err(error) => return Err(format!("{who} does not believe how its epoch ended: {error}")),
+            Err(error) => return Err(format!("member {who} rejected the ending of its epoch: {error}")),
         }
         let (next, epoch) = (member.root(), member.chain.epoch());
         if self.truth.of(epoch).is_none() && !from_traitor {
@@ -341,7 +344,7 @@ impl Epochs {
             self.endings.insert(ended, ending.clone());
         }
         if self.truth.of(epoch).is_none_or(|root| root.committee() != next.committee()) {
-            return Err(format!("{who} believes that epoch {epoch} began otherwise"));
+            return Err(format!("member {who} accepted the wrong committee for epoch {epoch}"));
         }
         Ok(true)
     }

@@ -165,12 +165,14 @@ impl Invariants {
     /// Checks evidence emitted by a replica's consensus core. It must verify, and must not accuse an honest
     /// replica with an intact disk.
     pub fn witnessed(&mut self, replica: ReplicaIndex, evidence: &Evidence, offender_is_sound: bool) {
-        self.claim(!offender_is_sound, || format!("{replica} incriminates a sound replica: {evidence:?}"));
+        self.claim(!offender_is_sound, || {
+            format!("{replica} produced evidence against a correct replica: {evidence:?}")
+        });
         match VerifiedEvidence::verify(evidence.clone(), &self.committee) {
             Ok(verified) => {
                 self.witnessed.insert((verified.offender(), verified.kind()));
             }
-            Err(error) => self.claim(false, || format!("{replica} puts out no evidence: {error}")),
+            Err(error) => self.claim(false, || format!("{replica} produced invalid evidence: {error}")),
         }
     }
 
@@ -182,7 +184,9 @@ impl Invariants {
         kind: EvidenceKind,
         is_sound: bool,
     ) {
-        self.claim(!is_sound, || format!("{replica} logged {kind:?} against {offender}, which is sound"));
+        self.claim(!is_sound, || {
+            format!("{replica} logged {kind:?} against {offender}, which is a correct replica")
+        });
         self.proven.insert((offender, kind));
     }
 
@@ -325,7 +329,7 @@ impl Invariants {
         let others = heard.given_up.values().filter(|given_up| **given_up == view).count();
         let gave_up = self.said.get(&replica).is_some_and(|said| said.timeouts.contains_key(&view));
         self.claim(started_here || gave_up || 3 * others < self.replicas, || {
-            format!("{replica} holds on to view {view} that {others} others gave up")
+            format!("{replica} did not time out view {view} although {others} peers did")
         });
     }
 
@@ -336,8 +340,9 @@ impl Invariants {
         let height = checkpoint.height;
         if let Some(known) = self.checkpoints.get(&height) {
             let same = *known == checkpoint;
-            return self
-                .claim(same, || format!("{replica} holds another certified state for height {height}"));
+            return self.claim(same, || {
+                format!("{replica} holds a conflicting certified checkpoint for height {height}")
+            });
         }
         let statement = statements::checkpoint(&self.committee, &checkpoint);
         let signatures = stable.certificate.signatures.iter();
@@ -349,12 +354,13 @@ impl Invariants {
             .collect();
         let (quorum, signed) = (self.quorum, signers.len());
         self.claim(signed >= quorum, || {
-            format!("{replica} holds a checkpoint for height {height} that only {signed} signed")
+            format!("{replica} holds a checkpoint for height {height} with only {signed} valid signatures")
         });
         let decided = self.decided.get(&height.number()).map(|decided| decided.block);
         self.claim(decided == Some(checkpoint.block), || {
             format!(
-                "{replica} holds a checkpoint for height {height} and a block that nobody committed there"
+                "{replica} holds a checkpoint for height {height} whose block was not committed at \
+                 that height"
             )
         });
         self.checkpoints.insert(height, checkpoint);
@@ -365,7 +371,7 @@ impl Invariants {
     pub fn jumped(&mut self, replica: ReplicaIndex, begun: &Begun) {
         let newest = self.applied.get(&replica).map_or(0, |(newest, _)| *newest);
         let height = begun.checkpoint.height().number();
-        self.claim(height > newest, || format!("{replica} went back from height {newest} to {height}"));
+        self.claim(height > newest, || format!("{replica} rolled back from height {newest} to {height}"));
         self.began(replica, begun);
     }
 
@@ -376,7 +382,7 @@ impl Invariants {
         let height = begun.checkpoint.height().number();
         let decided = self.decided.get(&height).map(|decided| (decided.state, decided.root));
         self.claim(decided == Some((begun.application.digest(), begun.root)), || {
-            format!("{replica} begins at height {height} with a state that nobody had there")
+            format!("{replica} started at height {height} from a state that no replica had at that height")
         });
         self.applied.insert(replica, (height, begun.application));
         let below = self.decided.range(..=height).flat_map(|(_, decided)| decided.commands.iter().copied());
@@ -388,7 +394,7 @@ impl Invariants {
         for (digest, plan) in &decided.plans {
             let key = (plan.target.to_string(), plan.seq.number());
             let known = *self.derived.entry(key.clone()).or_insert(*digest);
-            self.claim(known == *digest, || format!("{replica} derived another plan for {key:?}"));
+            self.claim(known == *digest, || format!("{replica} derived a conflicting plan for {key:?}"));
         }
     }
 
@@ -399,7 +405,9 @@ impl Invariants {
         let known = *self.certificates.entry(key.clone()).or_insert(digest);
         self.claim(known == digest, || format!("{replica} holds a second certificate for {key:?}"));
         let derived = self.derived.get(&key) == Some(&digest);
-        self.claim(derived, || format!("{replica} holds a certificate for {key:?}, which nobody derived"));
+        self.claim(derived, || {
+            format!("{replica} holds a certificate for {key:?}, which no replica derived")
+        });
     }
 
     /// Records that a replica started, which resets its application state.
@@ -419,7 +427,7 @@ impl Invariants {
         let commands: Vec<Digest> = block.payload().commands().iter().map(Command::digest).collect();
         let stranger = commands.iter().find(|command| !self.submitted.contains(*command)).copied();
         self.claim(stranger.is_none(), || {
-            format!("{replica} committed command {stranger:?} at height {height}, which nobody submitted")
+            format!("{replica} committed command {stranger:?} at height {height}, which was never submitted")
         });
         self.committed.entry(replica).or_default().extend(commands.iter().copied());
         self.invariant_one_block_a_height(replica, committed, (application.digest(), root), commands);
@@ -437,7 +445,9 @@ impl Invariants {
         if let Some(decided) = self.decided.get(&height) {
             let (same, equal) = (decided.block == block.id(), (decided.state, decided.root) == (state, root));
             self.claim(same, || format!("{replica} committed another block at height {height}"));
-            self.claim(equal, || format!("{replica} has another state after height {height}"));
+            self.claim(equal, || {
+                format!("{replica} has a different state from its peers after height {height}")
+            });
             return;
         }
         let parent = match height.checked_sub(1) {
@@ -446,13 +456,16 @@ impl Invariants {
             None => None,
         };
         self.claim(parent == Some(block.parent()), || {
-            format!("{replica} committed a block at height {height} that is not a child of the one below")
+            format!(
+                "{replica} committed a block at height {height} that is not a child of the previous block"
+            )
         });
         // A single replica has no peers, so its votes are never sent.
         let is_completed = self.replicas == 1 || self.completed.contains(&block.id());
         self.claim(is_completed, || {
             format!(
-                "{replica} committed height {height}, and no quorums' votes in consecutive views complete it"
+                "{replica} committed height {height} without the quorum votes in consecutive views \
+                 that the commit rule requires"
             )
         });
         self.decided.insert(height, DecidedHeight { block: block.id(), state, root, commands });
@@ -477,7 +490,7 @@ impl Invariants {
         let quorum = self.quorum;
         self.claim(names_it && voters.len() >= quorum, || {
             let (height, voters) = (block.height(), voters.len());
-            format!("{replica} committed height {height} with {voters} votes; {quorum} decide")
+            format!("{replica} committed height {height} with {voters} votes, but the quorum is {quorum}")
         });
     }
 
@@ -513,7 +526,10 @@ impl Invariants {
             && commands_of_one <= 3 * 16_384
             && endorsements <= 1_024;
         self.claim(holds, || {
-            format!("{replica} keeps {buffered:?} and {endorsements} endorsements of one peer")
+            format!(
+                "{replica} exceeds its buffer limits: {buffered:?} and {endorsements} endorsements from \
+                 one peer"
+            )
         });
     }
 }

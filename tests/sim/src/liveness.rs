@@ -48,7 +48,7 @@ impl Bounds {
     /// Panics if `replicas` is not a valid committee size.
     #[must_use]
     pub fn of(protocol: Protocol, replicas: usize) -> Self {
-        let size = CommitteeSize::new(replicas).expect("the cases have possible sizes");
+        let size = CommitteeSize::new(replicas).expect("every case has a valid committee size");
         let (views, dead) = match protocol {
             Protocol::HotStuff2 => (size.faults() + size.one_honest(), size.faults()),
             Protocol::ChainedHotStuff => (replicas + 2, size.one_honest()),
@@ -111,12 +111,12 @@ impl Recovered {
     fn take(&mut self, number: usize, outcome: &Outcome) {
         let broken = match (&outcome.violation, outcome.recovered) {
             (Some(violation), _) => Some(violation.to_string()),
-            (None, None) => Some("nothing was committed once the faults were over".to_owned()),
+            (None, None) => Some("no block was committed after the faults ended".to_owned()),
             (None, Some(took)) => {
                 self.worst.views = self.worst.views.max(took.views);
                 self.worst.ms = self.worst.ms.max(took.ms);
                 let holds = took.views <= self.bounds.views && took.ms <= self.bounds.ms;
-                (!holds).then(|| format!("{took:?} is more than {:?}", self.bounds))
+                (!holds).then(|| format!("recovery took {took:?}, which exceeds {:?}", self.bounds))
             }
         };
         let broken =
@@ -158,7 +158,7 @@ pub fn cases() -> Vec<Case> {
     }
     cases.push(bursts());
     cases.push(Case {
-        name: "each timed out in another view, then all lost power, one for good",
+        name: "each replica timed out in a different view, then all lost power, one permanently",
         replicas: 4,
         scenarios: vec![each_in_another_view()],
     });
@@ -222,7 +222,7 @@ fn dead_leaders(replicas: usize) -> Case {
         scenario
     };
     let scenarios = subsets(replicas, faults).into_iter().map(scenario).collect();
-    Case { name: "f leaders are dead, every placement", replicas, scenarios }
+    Case { name: "f leaders are down, in every position", replicas, scenarios }
 }
 
 fn partition(left: [usize; 2], for_ms: u64) -> Fault {
@@ -279,7 +279,7 @@ fn hidden_locks(replicas: usize) -> Case {
         scenario.submissions.retain(|submission| !liars.contains(&submission.at));
         scenario
     };
-    Case { name: "hidden locks, again and again", replicas, scenarios: (0..8).map(scenario).collect() }
+    Case { name: "repeated hidden locks", replicas, scenarios: (0..8).map(scenario).collect() }
 }
 
 /// Builds the case of f adversaries that time out every view before it starts, even after the other faults
@@ -291,7 +291,7 @@ fn impatient(replicas: usize) -> Case {
         scenario
     };
     let scenarios = scenarios.into_iter().map(with_impatient).collect();
-    Case { name: "f give every view up at once", replicas, scenarios }
+    Case { name: "f replicas time out every view immediately", replicas, scenarios }
 }
 
 /// Builds the case of a burst of more commands than fit in a block, split between two replicas.
@@ -331,7 +331,7 @@ fn one_slow(replicas: usize) -> Case {
         scenario
     };
     let variants = (0..replicas).flat_map(|place| [400, 900, 2_500].map(|by_ms| (place, by_ms)));
-    Case { name: "one is slow for ever", replicas, scenarios: variants.map(scenario).collect() }
+    Case { name: "one replica is permanently slow", replicas, scenarios: variants.map(scenario).collect() }
 }
 
 /// Returns a scenario in which the last of seven replicas starts after the others have pruned their old

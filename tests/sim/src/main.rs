@@ -46,7 +46,7 @@ struct Arguments {
 
 fn protocol() -> impl TypedValueParser<Value = Protocol> {
     PossibleValuesParser::new(Protocol::ALL.map(Protocol::name))
-        .try_map(|name| Protocol::named(&name).ok_or("unknown"))
+        .try_map(|name| Protocol::named(&name).ok_or("unknown protocol"))
 }
 
 /// Options that select the seeds and control how they run.
@@ -157,7 +157,8 @@ fn simulate(arguments: &Arguments) -> io::Result<bool> {
         let commits = report.busy_commits_per_hour();
         writeln!(
             io::stdout(),
-            "too idle: {commits} non-empty commits per cluster-hour, at least {BUSY_COMMITS_PER_HOUR} are needed"
+            "too little activity: {commits} non-empty commits per cluster-hour, but at least \
+             {BUSY_COMMITS_PER_HOUR} are required"
         )?;
     }
     writeln!(io::stdout(), "{report}")?;
@@ -201,7 +202,10 @@ fn many_seeds(arguments: &Arguments) -> io::Result<Report> {
             report.add(&outcome);
             if report.seeds % PROGRESS_SEEDS == 0 && report.seeds < arguments.run.seeds {
                 let (ms, seed) = report.slowest;
-                writeln!(io::stderr(), "{report}; slowest to settle: seed {seed}, {ms} ms after healing")?;
+                writeln!(
+                    io::stderr(),
+                    "{report}; slowest to converge: seed {seed}, {ms} ms after the faults ended"
+                )?;
             }
             Ok(())
         },

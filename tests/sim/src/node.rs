@@ -385,9 +385,12 @@ impl Node {
     /// # Errors
     /// Fails if the replica is down, has lost its signing history, or cannot write its journal.
     pub fn close(&mut self) -> Result<(Closing, Snapshot), String> {
-        let running = self.running.as_mut().ok_or("it is down")?;
+        let running = self.running.as_mut().ok_or("cannot close the epoch: the replica is down")?;
         let state = running.state(None, None)?;
-        let closing = running.core.close(state.id()).ok_or("it does not know what it has signed")?;
+        let closing = running
+            .core
+            .close(state.id())
+            .ok_or("cannot close the epoch: the replica has lost its signing history")?;
         while let Some(output) = running.core.poll_output() {
             if let Output::Persist(record) | Output::Append(record) = output {
                 running.history.append(&record).map_err(|error| error.to_string())?;
@@ -625,9 +628,9 @@ impl Running {
             }
             CycleOutput::Submit(encoded) => {
                 let command = Command::new(encoded.head, encoded.body).map_err(|error| error.to_string())?;
-                self.core
-                    .handle(now, Input::Submit(command.clone()))
-                    .map_err(|error| format!("no room for an own command: {error}"))?;
+                self.core.handle(now, Input::Submit(command.clone())).map_err(|error| {
+                    format!("the core rejected a command from its control cycle: {error}")
+                })?;
                 Effect::Submitted(command)
             }
             CycleOutput::Decided(decided) => Effect::Decided(decided),
@@ -686,7 +689,7 @@ impl Running {
                 Ok(Effect::Committed(committed))
             }
             Output::Stable { reload: true, .. } => {
-                Err("a state that never was another is to be taken up anew".to_owned())
+                Err("the core requested a state reload, but the state never diverged".to_owned())
             }
             Output::Stable { checkpoint, restated, reload: false } => {
                 let written = self.history.stable(checkpoint.clone(), &restated);
@@ -731,7 +734,7 @@ impl Running {
 
 /// Returns the members that remain in the next committee, according to the command that ended the epoch.
 fn heirs(committee: &Committee, end: &[u8]) -> Result<Heirs, String> {
-    let next = next_root(end).ok_or("something else has ended the epoch")?;
+    let next = next_root(end).ok_or("the command that ended the epoch contains no valid root")?;
     let keys = next.replicas.iter().map(|replica| PublicKey::from_bytes(replica.ed25519.as_bytes()));
     let keys = keys.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
     let next = Committee::new(next.cluster, next.epoch, keys).map_err(|error| error.to_string())?;

@@ -546,7 +546,7 @@ impl Orders {
         if !self.answered.contains(&Digest::of(envelope)) {
             return refused("that no agent signed");
         }
-        let Some(book) = self.books.get(&receipt.target) else { return refused("for no target") };
+        let Some(book) = self.books.get(&receipt.target) else { return refused("for an unknown target") };
         let envelope = Envelope::from_json(envelope).map_err(|error| error.to_string())?;
         let Some((key, _)) = envelope.signatures().first() else { return refused("without a signature") };
         if !book.bound.contains(key) {
@@ -566,8 +566,8 @@ impl Orders {
         }
         match (turn, newest.saturating_sub(receipt.counter)) {
             (Turn::Newest, 0) | (Turn::Late, 1..=64) => Ok(()),
-            (Turn::Newest, _) => refused("as the newest after a newer one"),
-            (Turn::Late, 0) => refused("as a late one though it is the newest"),
+            (Turn::Newest, _) => refused("as the newest, although a newer one exists"),
+            (Turn::Late, 0) => refused("as late, although it is the newest"),
             (Turn::Late, _) => refused("long after a newer one"),
         }
     }

@@ -169,7 +169,10 @@ impl Report {
         let faults = self.faults.iter().map(|(name, count)| format!("  {name}: {count}\n"));
         let reached = self.reached.iter().map(|(kind, reached)| {
             let Reached { seeds, taken, refused, undecodable } = reached;
-            format!("  {kind:?}: {seeds} seeds, {taken} messages taken, {refused} refused, {undecodable} undecodable\n")
+            format!(
+                "  {kind:?}: {seeds} seeds, {taken} messages accepted, {refused} refused, {undecodable} \
+                 undecodable\n"
+            )
         });
         let Traffic { sent, cut_off, lost, doubled, held_back, overtaking, late } = self.traffic;
         let Counts {
@@ -182,8 +185,9 @@ impl Report {
             refused_receipts,
         } = self.orders;
         let network = format!(
-            "messages: {sent} sent, {lost} lost, {cut_off} met a cut link, {doubled} doubled, {held_back} held back, \
-             {overtaking} overtook another, {late} late by a second or more\n"
+            "messages: {sent} sent, {lost} lost, {cut_off} dropped on a cut link, {doubled} \
+             duplicated, {held_back} held back, {overtaking} overtook another, {late} late by a second \
+             or more\n"
         );
         let orders = format!(
             "control: {plans} plans logged, {refused_plans} refused; {requests} operators' requests logged, \

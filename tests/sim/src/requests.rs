@@ -187,10 +187,10 @@ fn changes_of_policies(seed: u64, heal_ms: u64, window: Millis, everybody: &[Rep
     let mut stream = Stream::new(seed, Cause::Requests, 2);
     let mut errands = Vec::new();
     for _ in 0..stream.below(2 + heal_ms / (8 * window.as_millis())) {
-        let choice = u8::try_from(stream.below(POLICIES.into())).expect("there are few");
+        let choice = u8::try_from(stream.below(POLICIES.into())).expect("the index fits in a u8");
         let (mut at_ms, first) = (stream.below(heal_ms), stream.below(OPERATORS.into()));
         for next in 0..stream.between(1, OPERATORS.into()) {
-            let by = u8::try_from((first + next) % u64::from(OPERATORS)).expect("there are few");
+            let by = u8::try_from((first + next) % u64::from(OPERATORS)).expect("the index fits in a u8");
             let request = if stream.chance(100) {
                 OperatorAction::WithdrawPolicies {}
             } else {
@@ -218,7 +218,7 @@ fn short_stops(seed: u64, heal_ms: u64, window: Millis, everybody: &[ReplicaInde
     let window_ms = window.as_millis();
     let mut errands = Vec::new();
     for _ in 0..stream.below(2 + heal_ms / (8 * window_ms)) {
-        let by = u8::try_from(stream.below(OPERATORS.into())).expect("there are few");
+        let by = u8::try_from(stream.below(OPERATORS.into())).expect("the index fits in a u8");
         let at = places(&mut stream, everybody);
         let stopped_ms = stream.below(heal_ms / window_ms) * window_ms + stream.below(2_000);
         let resumed_ms = stopped_ms + stream.between(200, 1_500);
@@ -242,7 +242,7 @@ fn asked(stream: &mut Stream) -> Asked {
     let targets =
         if stream.chance(300) { Selection::All(All::All) } else { Selection::These([target(place)].into()) };
     let key = |number| agent_key(place, number).public();
-    let number = u8::try_from(stream.below(AGENT_KEYS.into())).expect("there are few");
+    let number = u8::try_from(stream.below(AGENT_KEYS.into())).expect("the index fits in a u8");
     let request = match stream.below(14) {
         0..=3 => {
             let mode = if stream.chance(700) { StopMode::Hold } else { StopMode::Revoked };
@@ -250,7 +250,7 @@ fn asked(stream: &mut Stream) -> Asked {
         }
         4..=7 => OperatorAction::Resume { targets, seen: BTreeMap::new() },
         8 => {
-            let replaced = u8::try_from(stream.below(AGENT_KEYS.into())).expect("there are few");
+            let replaced = u8::try_from(stream.below(AGENT_KEYS.into())).expect("the index fits in a u8");
             let replaces = stream.chance(500).then(|| key(replaced).id());
             let good = Digest::from_bytes(key(number).to_bytes());
             let ed25519 = if stream.chance(250) { bad_key(stream) } else { good };
@@ -262,7 +262,8 @@ fn asked(stream: &mut Stream) -> Asked {
         _ => OperatorAction::Reject { target: target(place), plan: Digest::ZERO },
     };
     let lasts = Millis::new(if stream.chance(200) { stream.below(3_000) } else { 3_600_000 });
-    let operator = |stream: &mut Stream| u8::try_from(stream.below(OPERATORS.into())).expect("there are few");
+    let operator =
+        |stream: &mut Stream| u8::try_from(stream.below(OPERATORS.into())).expect("the index fits in a u8");
     let overlooks = stream.chance(200).then(|| operator(stream));
     Asked::Request { by: operator(stream), request, lasts, overlooks }
 }
@@ -356,7 +357,7 @@ impl Desk {
         }
         // Usually use the genesis key, and sometimes a key that may not be bound.
         let number = if self.stream.chance(700) { 0 } else { self.stream.below(AGENT_KEYS.into()) };
-        let key = agent_key(place, u8::try_from(number).expect("there are few"));
+        let key = agent_key(place, u8::try_from(number).expect("the index fits in a u8"));
         let (outcome, after) = match self.stream.below(6) {
             0 => (Outcome::Refused { why: Refusal::TargetFailed }, plan.preconditions.state),
             1 => (Outcome::Reverted {}, plan.preconditions.state),
@@ -386,7 +387,7 @@ impl Desk {
     }
 
     fn keep(&mut self, encoded: EncodedCommand) -> Command {
-        let command = Command::new(encoded.head, encoded.body).expect("it is small");
+        let command = Command::new(encoded.head, encoded.body).expect("the command is within the size limit");
         self.signed.push(command.clone());
         command
     }

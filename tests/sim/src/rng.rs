@@ -100,7 +100,7 @@ impl Stream {
 
     /// Returns a random index into a list of this length, which must not be zero.
     pub fn index(&mut self, length: usize) -> usize {
-        usize::try_from(self.below(length as u64)).expect("it is below a length")
+        usize::try_from(self.below(length as u64)).expect("the index is below a usize length")
     }
 }
 

@@ -118,7 +118,7 @@ impl Draw {
 
     fn submit(&mut self, at_ms: u64, at: ReplicaIndex, bytes: u64) {
         // A block stores equal bodies only once, so make each body unique.
-        let mut body = vec![7; usize::try_from(bytes).expect("it fits a command")];
+        let mut body = vec![7; usize::try_from(bytes).expect("the size fits in a usize")];
         body.extend(self.random.next().to_le_bytes());
         self.scenario.submissions.push(Submission { at_ms, at, body });
     }

@@ -155,15 +155,15 @@ fn describe_message(message: &Message) -> String {
         }
         Message::Commands(commands) => format!("{} commands", commands.len()),
         Message::BlockRequest(request) => {
-            format!("asks for heights above {} up to {}", request.above, request.target_height)
+            format!("requests heights above {} up to {}", request.above, request.target_height)
         }
         Message::BlockResponse(response) => {
             let heights = response.blocks.first().zip(response.blocks.last());
             let heights = heights.map(|(first, last)| format!("{}..={}", first.height(), last.height()));
-            format!("gives heights {}", heights.unwrap_or_default())
+            format!("sends heights {}", heights.unwrap_or_default())
         }
         Message::CheckpointVote(CheckpointVote { checkpoint, .. }) => {
-            format!("says of h{} {:?}", checkpoint.height, checkpoint.state.root())
+            format!("checkpoint vote h{} {:?}", checkpoint.height, checkpoint.state.root())
         }
         Message::Committed(digests) => format!("has committed {} of these commands", digests.len()),
         Message::Gone(Gone { asked, checkpoint }) => {
@@ -171,14 +171,14 @@ fn describe_message(message: &Message) -> String {
                 Asked::Blocks(request) => format!("blocks above h{}", request.above),
                 Asked::Chunks(request) => format!("the state at h{}", request.height),
             };
-            format!("no longer has {what}, but checkpoint h{}", checkpoint.height())
+            format!("no longer has {what}; offers checkpoint h{}", checkpoint.height())
         }
         Message::ChunkRequest(request) => {
-            format!("asks for the state at h{} from chunk {}", request.height, request.first)
+            format!("requests the state at h{} from chunk {}", request.height, request.first)
         }
         Message::Chunks(chunks) => {
             let Chunks { height, first, chunks, .. } = chunks;
-            format!("gives {} chunks from {first} of the state at h{height}", chunks.len())
+            format!("sends {} chunks from {first} of the state at h{height}", chunks.len())
         }
         Message::Pbft(message) => describe_pbft(message),
         Message::Checkpoint(stable) => {
@@ -206,13 +206,13 @@ fn describe_pbft(message: &PbftMessage) -> String {
         PbftMessage::Status(Status { view, decided }) => format!("is at v{view} h{}", decided.height),
         PbftMessage::Suspicion(suspicion) => format!("suspicion for v{}", suspicion.view),
         PbftMessage::Suspected(certificate) => format!("a quorum's suspicions for v{}", certificate.view),
-        PbftMessage::Wanted(block) => format!("asks for {block:?}"),
-        PbftMessage::Block(block) => format!("gives h{} {:?}", block.height(), block.id()),
+        PbftMessage::Wanted(block) => format!("requests {block:?}"),
+        PbftMessage::Block(block) => format!("sends h{} {:?}", block.height(), block.id()),
         PbftMessage::Decided(blocks) => {
             let heights = blocks.first().zip(blocks.last());
             let heights =
                 heights.map(|(first, last)| format!("{}..={}", first.block.height(), last.block.height()));
-            format!("gives heights {}", heights.unwrap_or_default())
+            format!("sends heights {}", heights.unwrap_or_default())
         }
     }
 }

@@ -261,7 +261,7 @@ impl<'a> World<'a> {
             self.happen(event);
             self.finish_at_rest();
             let events = self.events_at_healing.map_or(0, |before| self.trace.events() - before);
-            self.invariants.claim(events < MOST_EVENTS, || "the cluster does not come to rest".to_owned());
+            self.invariants.claim(events < MOST_EVENTS, || "the cluster does not become idle".to_owned());
             self.finished |= self.invariants.broken().is_some();
         }
         self.count_what_disks_met();
@@ -330,8 +330,9 @@ impl<'a> World<'a> {
                 }
                 match self.scenario.kind_of(from) {
                     None => {
-                        self.invariants
-                            .claim(same, || format!("words of honest {from} do not survive their encoding"));
+                        self.invariants.claim(same, || {
+                            format!("a message from honest {from} changed when encoded and decoded")
+                        });
                         // A replica with a damaged disk may contradict messages whose record it has lost.
                         if self.scenario.is_sound(from) {
                             self.invariant_honest_words_are_valid(from, to, answer.unwrap_or(Ok(())));
@@ -382,7 +383,7 @@ impl<'a> World<'a> {
     }
 
     fn connect(&mut self, at: ReplicaIndex, peer: ReplicaIndex) {
-        self.trace.event(self.now_ms, &[11, number(at), number(peer)], || format!("{at} reaches {peer}"));
+        self.trace.event(self.now_ms, &[11, number(at), number(peer)], || format!("{at} connects to {peer}"));
         match self.seats.get_mut(&at) {
             Some(Seat::Honest(node)) => {
                 let taken = node.connected(self.now_ms, peer);
@@ -465,7 +466,7 @@ impl<'a> World<'a> {
             Effect::Diverged(checkpoint) => {
                 let height = checkpoint.height();
                 self.trace.event(self.now_ms, &[24, number(replica), height.number()], || {
-                    format!("{replica} has another state at h{height}")
+                    format!("{replica} has a different state at h{height}")
                 });
                 self.invariants
                     .claim(false, || format!("{replica} has diverged from the certified state at h{height}"));
@@ -473,7 +474,7 @@ impl<'a> World<'a> {
             Effect::Installed(begun) => {
                 let height = begun.checkpoint.height();
                 let words = [25, number(replica), height.number()];
-                self.trace.event(self.now_ms, &words, || format!("{replica} begins at checkpoint h{height}"));
+                self.trace.event(self.now_ms, &words, || format!("{replica} installs checkpoint h{height}"));
                 *self.faults.entry("state transferred").or_default() += 1;
                 self.invariants.jumped(replica, &begun);
                 self.strike_out();
@@ -529,7 +530,7 @@ impl<'a> World<'a> {
 
     fn witnessed(&mut self, replica: ReplicaIndex, evidence: &Evidence) {
         let words = [26, number(replica), number(evidence.offender())];
-        self.trace.event(self.now_ms, &words, || format!("{replica} witnesses {evidence:?}"));
+        self.trace.event(self.now_ms, &words, || format!("{replica} detects {evidence:?}"));
         let sound = self.scenario.is_sound(evidence.offender());
         self.invariants.witnessed(replica, evidence, sound);
         self.chronicle.witnessed(self.now_ms);
@@ -556,7 +557,7 @@ impl<'a> World<'a> {
             Alarm::OwnContradiction { .. } => !sound,
         };
         self.invariants
-            .claim(justified, || format!("{replica} raised an alarm on a sound replica: {alarm:?}"));
+            .claim(justified, || format!("{replica} raised an alarm about a non-faulty replica: {alarm:?}"));
     }
 
     /// Returns the next output of an honest replica, and checks the invariants on any message that it sends.

@@ -32,7 +32,7 @@ fn assert_seen(what: &str, replicas: usize, change: impl Fn(&mut Scenario)) {
             other => others.extend(other.map(|violation| violation.what)),
         }
     }
-    panic!("no {what:?} within {SEEDS} seeds, but {others:?}");
+    panic!("no violation with {what:?} within {SEEDS} seeds; other violations: {others:?}");
 }
 
 fn plant(scenario: &mut Scenario, plant: Plant) {
@@ -75,7 +75,8 @@ fn a_replica_that_votes_twice_is_seen() {
 /// Sets up f + 1 twins and partitions the honest replicas between the twins' two instances for the whole run.
 fn too_many_twins(scenario: &mut Scenario, twins: usize) {
     cast(scenario, &vec![AdversaryKind::Twin; twins]);
-    let honest = || (twins..scenario.replicas).map(|place| u16::try_from(place).expect("there are few"));
+    let honest =
+        || (twins..scenario.replicas).map(|place| u16::try_from(place).expect("the index fits in a u16"));
     let side = |place: u16| if place.is_multiple_of(2) { Side::Left } else { Side::Right };
     let sides = honest().map(|place| Some(side(place)));
     scenario.sides = vec![(0, [None].into_iter().cycle().take(twins).chain(sides).collect())];

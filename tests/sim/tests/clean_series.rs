@@ -25,7 +25,7 @@ const LOUD: [(&str, CleanSeries, usize); 7] = [
 
 /// Returns one new detector of each kind.
 fn detectors() -> [(&'static str, Detector); 4] {
-    let limit = Quantity::from_f64(1e6).expect("it is small");
+    let limit = Quantity::from_f64(1e6).expect("the limit is in range");
     [
         ("level-shift", Detector::LevelShift(LevelShift::new())),
         ("limit", Detector::Limit(Limit::new(limit, SOON))),
@@ -55,7 +55,7 @@ fn clean_series_give_fewer_than_three_alarms_in_ten_thousand_samples() {
             let known = LOUD.iter().find(|(loud, on, _)| (*loud, *on) == (name, kind));
             let most = known.map_or(3, |(_, _, most)| *most);
             assert!(
-                sum < most * usize::try_from(SEEDS).expect("a few"),
+                sum < most * usize::try_from(SEEDS).expect("the seed count fits in a usize"),
                 "{name} on {kind:?}: {alarms:?} alarms by seed"
             );
         }

@@ -25,7 +25,7 @@ fn the_manual_says_what_follows_for_each_adversary() {
         assert!(row.evidence_took_ms() <= Some(5_000) && row.patterns_took_ms() <= Some(10_000), "{row}");
     }
     let seen = |name: &str| {
-        let row = rows.iter().find(|row| row.name == name).expect("it is a row");
+        let row = rows.iter().find(|row| row.name == name).expect("the table has this row");
         row.seen().into_iter().map(|(what, _)| what).collect::<Vec<_>>()
     };
     assert_eq!(seen("honest"), [""; 0]);
@@ -40,8 +40,8 @@ fn the_manual_says_what_follows_for_each_adversary() {
     ] {
         assert!(seen(name).iter().any(|seen| seen == what), "{name}: {:?}", seen(name));
     }
-    let page = fs::read_to_string(PAGE).expect("the manual has it");
-    let (before, _) = page.split_once(MARK).expect("the table is its last part");
+    let page = fs::read_to_string(PAGE).expect("docs/conduct.md is readable");
+    let (before, _) = page.split_once(MARK).expect("the page has the marker before its table");
     let written = format!("{before}{MARK}{}", table(&rows));
     if env::var_os("QUORATE_WRITE_REFERENCES").is_some() {
         fs::write(PAGE, &written).expect("the tree is writable");
@@ -74,6 +74,6 @@ fn f_accusers_achieve_nothing_and_one_more_has_an_honest_replica_quarantined() {
         "{:?}",
         outcome.chronicle
     );
-    let violation = run(accused_by(3)).violation.expect("the guarantees have ended").to_string();
+    let violation = run(accused_by(3)).violation.expect("f + 1 accusers cause a violation").to_string();
     assert!(violation.contains("a sound replica pays: response to r0: quarantine"), "{violation}");
 }

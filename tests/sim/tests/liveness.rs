@@ -20,7 +20,7 @@ fn the_three_that_crash_had_each_timed_out_in_another_view() {
     let outcome = run(liveness::each_in_another_view());
     assert_eq!(outcome.signed_views, [3, 2, 1, 0]);
     assert_eq!(outcome.violation, None);
-    assert!(outcome.recovered.is_some(), "they never met again");
+    assert!(outcome.recovered.is_some(), "the replicas never resynchronized their views");
 }
 
 /// PBFT-V1.
@@ -34,7 +34,11 @@ fn joins(scenario: Scenario) {
     let adversaries = scenario.adversaries.clone();
     let outcome = run(scenario);
     assert_eq!(outcome.violation, None, "{adversaries:?}");
-    assert!(outcome.commits > 500, "a chain of {} blocks is caught up with block by block", outcome.commits);
+    assert!(
+        outcome.commits > 500,
+        "a chain of {} blocks is too short to require a state transfer",
+        outcome.commits
+    );
     assert_eq!(outcome.faults.get("state transferred"), Some(&1), "{adversaries:?}");
 }
 

@@ -10,7 +10,7 @@ use std::io::Write as _;
 
 /// Prints what a model covered. Run the tests with `--nocapture` to see it.
 fn tell(what: &str) {
-    writeln!(std::io::stdout(), "{what}").expect("standard output takes a line");
+    writeln!(std::io::stdout(), "{what}").expect("stdout is writable");
 }
 
 /// Explores all states with this replica Byzantine, and asserts that the search completes without a
@@ -102,7 +102,8 @@ fn breadth_first_finds_what_one_byzantine_replica_too_many_does() {
         merges: true,
         most_states: 1_000_000,
     };
-    let (what, _) = breadth::explore(bound).violation.expect("two of four certify what they like");
+    let (what, _) =
+        breadth::explore(bound).violation.expect("two Byzantine replicas of four can certify any block");
     assert!(what.contains("certified"), "{what}");
 }
 
@@ -153,7 +154,7 @@ fn the_model_of_pbft_finds_a_forgotten_journal_and_one_byzantine_replica_too_man
         [(vec![1], Some(0), "contradicts"), (vec![0, 1], None, "two blocks")]
     {
         let bound = pbft::Bound { byzantine, views: 1, heights: 1, restarts: 0, forgets };
-        let violation = pbft::explore(&bound).expect_err("the fault is planted");
+        let violation = pbft::explore(&bound).expect_err("the injected fault causes a violation");
         assert!(violation.what.contains(expected), "{violation:?}");
     }
 }

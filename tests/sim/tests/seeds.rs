@@ -53,7 +53,7 @@ fn seeds_of_the_usual_sizes_keep_every_invariant_and_meet_every_kind_of_fault() 
         "unsynced write torn",
         "wall clock set",
     ] {
-        assert!(report.faults.contains_key(fault), "no seed met {fault:?}: {:?}", report.faults);
+        assert!(report.faults.contains_key(fault), "no seed covered {fault:?}: {:?}", report.faults);
     }
     let traffic = report.traffic;
     let met =

@@ -134,7 +134,7 @@ fn post(arguments: &Arguments, mut requests: Vec<WriteRequest>) -> Result<usize>
                 .body(snappy.compress_vec(&request.encode_to_vec())?)
                 .send()?;
             let status = response.status();
-            ensure!(status.is_success(), "the receiver answers {status}: {}", response.text()?);
+            ensure!(status.is_success(), "the receiver returned {status}: {}", response.text()?);
             samples += request.series.len();
         }
         let next = began + Duration::from_millis(arguments.interval_ms.into());

@@ -148,6 +148,6 @@ fn parsed<T: DeserializeOwned>(
     }
     serde_json::from_slice(&answer.body).map_err(|error| ActuatorError::WrongAnswer {
         doing: doing.to_owned(),
-        problem: format!("the answer is not what Airflow 3 says ({error}): {}", said()),
+        problem: format!("the response is not in the format of Airflow 3 ({error}): {}", said()),
     })
 }

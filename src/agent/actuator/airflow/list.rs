@@ -121,17 +121,17 @@ impl List {
             };
             reads.ended = reads.running.take().map(|read| (read, error));
         }
-        let (read, error) = reads.ended.as_ref().expect("the loop ends only with one");
+        let (read, error) = reads.ended.as_ref().expect("the loop exits only after a scan has finished");
         let problem = match (error, read.states.get(name)) {
             (_, Some(state @ Some(_))) => return Ok(Listed { state: *state, at: read.at }),
             (None, None) if read.has_shifted => return Ok(Listed { state: None, at: read.at }),
-            (_, Some(None)) => "it has no limit; next: give it a number of slots in Airflow".to_owned(),
+            (_, Some(None)) => "the pool is unlimited; next: set its number of slots in Airflow".to_owned(),
             (Some(error), None) => error.clone(),
             (None, None) => {
                 "Airflow does not list it; next: check its name and the user's permissions".to_owned()
             }
         };
-        Err(ActuatorError::WrongAnswer { doing: format!("read {what} of Airflow"), problem })
+        Err(ActuatorError::WrongAnswer { doing: format!("read {what}"), problem })
     }
 
     /// Reads the next page, and returns whether it was the last.

@@ -129,9 +129,9 @@ impl AirflowTarget {
 impl fmt::Display for AirflowTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Pool(name) => write!(f, "pool {name}"),
-            Self::Dag(id) => write!(f, "DAG {id}"),
-            Self::FailedTasks(id) => write!(f, "failed tasks of DAG {id}"),
+            Self::Pool(name) => write!(f, "Airflow pool {name}"),
+            Self::Dag(id) => write!(f, "Airflow DAG {id}"),
+            Self::FailedTasks(id) => write!(f, "the failed tasks of Airflow DAG {id}"),
         }
     }
 }
@@ -143,11 +143,12 @@ pub enum AirflowSettingsError {
     #[error(transparent)]
     Address(#[from] HttpError),
     /// The secret would be sent unencrypted to another machine.
-    #[error("{0} is not on this machine: a password or token is sent there only over https://")]
+    #[error("{0} is not on this machine: use https:// to send a password or token there")]
     InClear(String),
     /// The pool or DAG name is invalid.
     #[error(
-        "{0:?} is not the name of a pool or DAG: 1 to 256 characters, and not `~`, which means all of them"
+        "{0:?} is not a valid pool or DAG name: it must have 1 to 256 characters and must not be `~`, \
+         which matches all of them"
     )]
     Name(String),
     /// The secret could not be read.
@@ -217,8 +218,8 @@ impl Airflow {
                     tracing::info!(
                         target: LOG_TARGET,
                         pool = name,
-                        "this pool counts deferred tasks: where the policy file's target has `seen`, \
-                         airflow.pool.deferred_slots belongs to it"
+                        "this pool counts deferred tasks: if the target in the policy file sets \
+                         `seen`, include airflow.pool.deferred_slots there"
                     );
                 }
                 Ok(())
@@ -238,39 +239,37 @@ impl Airflow {
             tracing::warn!(
                 target: LOG_TARGET,
                 dag = %id,
-                "pausing this DAG freezes its running work too: running tasks finish, and nothing after them \
-                 starts"
+                "pausing this DAG also freezes its active runs: running tasks finish, but no \
+                 downstream task starts"
             );
         }
-        let doing = "read the version of Airflow";
+        let doing = "read the Airflow version";
         let VersionAnswer { version } = self.api.call(doing, Method::GET, "/api/v2/version", None).await?;
         if TRIED_VERSIONS.iter().any(|tried| version.starts_with(tried)) {
             return Ok(());
         }
-        let tried = "3.0 to 3.4 are known to work";
+        let tried = "only 3.0 to 3.4 are known to work";
         if matches!(self.target, AirflowTarget::FailedTasks(_)) {
             let problem = format!(
-                "it is version {version}, and {tried}; next: retry by hand, or use a quorate that knows this version"
+                "Airflow is version {version}, but {tried}; next: retry the tasks manually, or use a \
+                 quorate release that supports this version"
             );
-            return Err(ActuatorError::WrongAnswer {
-                doing: "retry tasks of this Airflow".to_owned(),
-                problem,
-            });
+            return Err(ActuatorError::WrongAnswer { doing: "retry Airflow tasks".to_owned(), problem });
         }
-        tracing::warn!(target: LOG_TARGET, "this is Airflow {version}, and {tried}");
+        tracing::warn!(target: LOG_TARGET, "Airflow is version {version}, but {tried}");
         Ok(())
     }
 
     async fn pool(&self, name: &str) -> Result<(PoolAnswer, u32), ActuatorError> {
-        let doing = format!("read pool {name} of Airflow");
+        let doing = format!("read Airflow pool {name}");
         let path = format!("/api/v2/pools/{}", percent_encoded(name));
         let pool: PoolAnswer = self.api.call(&doing, Method::GET, &path, None).await?;
         match u32::try_from(pool.slots) {
             Ok(slots) => Ok((pool, slots)),
             Err(_) => {
                 let problem = format!(
-                    "it has {} slots, which means no limit; next: in Airflow, give it the number that the \
-                     policy file calls `initial`",
+                    "the pool has {} slots, which means no limit; next: in Airflow, set its slots to \
+                     the `initial` value from the policy file",
                     pool.slots
                 );
                 Err(ActuatorError::WrongAnswer { doing, problem })
@@ -280,7 +279,7 @@ impl Airflow {
 
     async fn dag(&self, id: &str) -> Result<DagAnswer, ActuatorError> {
         let path = format!("/api/v2/dags/{}", percent_encoded(id));
-        self.api.call(&format!("read DAG {id} of Airflow"), Method::GET, &path, None).await
+        self.api.call(&format!("read Airflow DAG {id}"), Method::GET, &path, None).await
     }
 
     async fn set_slots(&self, name: &str, slots: u32) -> Result<(), ActuatorError> {
@@ -291,13 +290,13 @@ impl Airflow {
             json!({ "pool": name, "slots": slots, "include_deferred": include_deferred })
         };
         let path = format!("/api/v2/pools/{}?update_mask=slots", percent_encoded(name));
-        let doing = format!("set pool {name} of Airflow to {slots} slots");
+        let doing = format!("set Airflow pool {name} to {slots} slots");
         self.api.call::<PoolAnswer>(&doing, Method::PATCH, &path, Some(&body)).await.map(drop)
     }
 
     async fn set_paused(&self, id: &str, is_paused: bool) -> Result<(), ActuatorError> {
         let path = format!("/api/v2/dags/{}?update_mask=is_paused", percent_encoded(id));
-        let doing = format!("{} DAG {id} of Airflow", if is_paused { "pause" } else { "unpause" });
+        let doing = format!("{} Airflow DAG {id}", if is_paused { "pause" } else { "unpause" });
         let body = json!({ "is_paused": is_paused });
         self.api.call::<DagAnswer>(&doing, Method::PATCH, &path, Some(&body)).await.map(drop)
     }
@@ -321,16 +320,14 @@ impl Airflow {
             just_after(span.after),
             Utc(span.until).rfc_3339(),
         );
-        self.api
-            .call(&format!("read the failed tasks of DAG {id} of Airflow"), Method::GET, &path, None)
-            .await
+        self.api.call(&format!("read the failed tasks of Airflow DAG {id}"), Method::GET, &path, None).await
     }
 
     /// Clears the tasks that failed in the period and their downstream tasks. Clears nothing if there are
     /// more than `most` in total. Only tasks returned by a dry run are cleared, because a run may contain
     /// older failures that this plan does not cover.
     async fn retry(&self, id: &str, span: Span, most: u32) -> Result<(), ActuatorError> {
-        let doing = format!("retry the failed tasks of DAG {id} of Airflow");
+        let doing = format!("retry the failed tasks of Airflow DAG {id}");
         let failed = self.failed(id, span).await?.complete(&doing, most)?;
         let mut runs: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
         for task in &failed {
@@ -386,8 +383,8 @@ impl Airflow {
             None => Ok(()),
             Some(FailedTask { task_id, map_index, .. }) => {
                 let problem = format!(
-                    "it would also rerun {task_id}[{map_index}] of run {run}, which failed earlier; next: retry \
-                     them by hand, or use Airflow 3.2 or later"
+                    "Airflow would also rerun {task_id}[{map_index}] of run {run}, which failed \
+                     earlier; next: retry the tasks manually, or use Airflow 3.2 or later"
                 );
                 Err(ActuatorError::WrongAnswer { doing: doing.to_owned(), problem })
             }
@@ -416,12 +413,12 @@ impl Airflow {
 
     async fn clear(&self, id: &str, run: &str, body: &Value) -> Result<TasksAnswer, ActuatorError> {
         let path = format!("/api/v2/dags/{}/clearTaskInstances", percent_encoded(id));
-        let doing = format!("clear failed tasks of run {run} of DAG {id} of Airflow");
+        let doing = format!("clear the failed tasks in run {run} of Airflow DAG {id}");
         self.api.call(&doing, Method::POST, &path, Some(body)).await
     }
 
     fn other_kind(&self, plan: &Plan) -> ActuatorError {
-        ActuatorError::OtherKind { plan: kind(plan), actuator: format!("{} of Airflow", self.target) }
+        ActuatorError::OtherKind { plan: kind(plan), actuator: format!("{}", self.target) }
     }
 }
 
@@ -465,7 +462,7 @@ impl TasksAnswer {
         } else if found == task_instances.len() as u64 {
             Ok(task_instances)
         } else {
-            let problem = format!("of {found} tasks it names {}", task_instances.len());
+            let problem = format!("the response reports {found} tasks but lists {}", task_instances.len());
             Err(ActuatorError::WrongAnswer { doing: doing(), problem })
         }
     }

@@ -51,8 +51,8 @@ fn retry_plan(most: u32) -> Plan {
 
 fn secret(folder: &Path, text: &str) -> SecretSource {
     let path = folder.join("secret");
-    std::fs::write(&path, text).expect("the folder is writable");
-    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).expect("it is ours");
+    std::fs::write(&path, text).expect("the directory is writable");
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).expect("the test owns the path");
     SecretSource::File(path)
 }
 
@@ -76,7 +76,8 @@ fn dag(id: &str) -> AirflowTarget {
 
 /// Returns an actuator for the target, its mock server, and the directory that holds its password.
 async fn started(target: AirflowTarget) -> (Airflow, RecordedAirflow, TempDir) {
-    let (server, folder) = (RecordedAirflow::start().await, tempfile::tempdir().expect("a folder"));
+    let (server, folder) =
+        (RecordedAirflow::start().await, tempfile::tempdir().expect("a temporary directory"));
     let password = secret(folder.path(), PASSWORD);
     let airflow = Airflow::new(settings(&server.url, target, password), HttpClient::new());
     // The mock server records failures immediately.
@@ -91,9 +92,12 @@ fn slots(slots: u32) -> DesiredState {
 #[tokio::test]
 async fn a_pool_gets_its_slots_by_the_calls_that_were_recorded() {
     let (airflow, server, _folder) = started(pool("extract_pool")).await;
-    assert_eq!(airflow.read(&slots_plan()).await.expect("it answers"), slots(3));
-    airflow.set(&certified_plan(&slots_plan()), Aim::Desired, Attempt::FIRST).await.expect("it takes it");
-    assert_eq!(airflow.read(&slots_plan()).await.expect("it answers"), slots(6));
+    assert_eq!(airflow.read(&slots_plan()).await.expect("the read succeeds"), slots(3));
+    airflow
+        .set(&certified_plan(&slots_plan()), Aim::Desired, Attempt::FIRST)
+        .await
+        .expect("the change succeeds");
+    assert_eq!(airflow.read(&slots_plan()).await.expect("the read succeeds"), slots(6));
     assert_eq!(
         server.asked(),
         [
@@ -103,7 +107,10 @@ async fn a_pool_gets_its_slots_by_the_calls_that_were_recorded() {
             "GET /api/v2/pools/extract_pool",
         ]
     );
-    airflow.set(&certified_plan(&slots_plan()), Aim::Rollback, Attempt::FIRST).await.expect("it takes it");
+    airflow
+        .set(&certified_plan(&slots_plan()), Aim::Rollback, Attempt::FIRST)
+        .await
+        .expect("the change succeeds");
     assert_eq!(server.engine().slots["extract_pool"], 3);
     assert_eq!(server.engine().logins, 1);
 }
@@ -112,27 +119,39 @@ async fn a_pool_gets_its_slots_by_the_calls_that_were_recorded() {
 async fn a_pool_keeps_its_own_include_deferred() {
     let (airflow, server, _folder) = started(pool("extract_pool")).await;
     server.engine().include_deferred = true;
-    airflow.set(&certified_plan(&slots_plan()), Aim::Desired, Attempt::FIRST).await.expect("it takes it");
-    assert!(server.asked().last().expect("it was asked").contains(r#""include_deferred":true"#));
+    airflow
+        .set(&certified_plan(&slots_plan()), Aim::Desired, Attempt::FIRST)
+        .await
+        .expect("the change succeeds");
+    assert!(server.asked().last().expect("a request was sent").contains(r#""include_deferred":true"#));
     assert!(server.engine().include_deferred);
 }
 
 #[tokio::test]
 async fn the_default_pool_takes_the_short_form() {
     let (airflow, server, _folder) = started(pool("default_pool")).await;
-    airflow.set(&certified_plan(&slots_plan()), Aim::Desired, Attempt::FIRST).await.expect("it takes it");
+    airflow
+        .set(&certified_plan(&slots_plan()), Aim::Desired, Attempt::FIRST)
+        .await
+        .expect("the change succeeds");
     assert_eq!(server.asked(), [r#"PATCH /api/v2/pools/default_pool?update_mask=slots {"slots":6}"#]);
-    assert_eq!(airflow.read(&slots_plan()).await.expect("it answers"), slots(6));
+    assert_eq!(airflow.read(&slots_plan()).await.expect("the read succeeds"), slots(6));
 }
 
 #[tokio::test]
 async fn a_dag_is_paused_and_unpaused() {
     let (airflow, server, _folder) = started(dag("flaky_ingest")).await;
-    assert_eq!(airflow.read(&pause_plan()).await.expect("it answers"), DesiredState::Running {});
-    airflow.set(&certified_plan(&pause_plan()), Aim::Desired, Attempt::FIRST).await.expect("it takes it");
-    assert_eq!(airflow.read(&pause_plan()).await.expect("it answers"), DesiredState::Paused {});
-    airflow.set(&certified_plan(&pause_plan()), Aim::Rollback, Attempt::FIRST).await.expect("it takes it");
-    assert_eq!(airflow.read(&pause_plan()).await.expect("it answers"), DesiredState::Running {});
+    assert_eq!(airflow.read(&pause_plan()).await.expect("the read succeeds"), DesiredState::Running {});
+    airflow
+        .set(&certified_plan(&pause_plan()), Aim::Desired, Attempt::FIRST)
+        .await
+        .expect("the change succeeds");
+    assert_eq!(airflow.read(&pause_plan()).await.expect("the read succeeds"), DesiredState::Paused {});
+    airflow
+        .set(&certified_plan(&pause_plan()), Aim::Rollback, Attempt::FIRST)
+        .await
+        .expect("the change succeeds");
+    assert_eq!(airflow.read(&pause_plan()).await.expect("the read succeeds"), DesiredState::Running {});
     let patches: Vec<String> =
         server.asked().into_iter().filter(|asked| asked.starts_with("PATCH")).collect();
     assert_eq!(
@@ -161,9 +180,9 @@ fn clearings(asked: &[String]) -> Vec<(bool, String, String)> {
 async fn failed_tasks_are_cleared_run_by_run_as_a_dry_run_named_them_and_nothing_takes_that_back() {
     let (airflow, server, _folder) = started(AirflowTarget::FailedTasks("flaky_ingest".to_owned())).await;
     let plan = retry_plan(4);
-    assert_eq!(airflow.read(&plan).await.expect("it answers"), plan.preconditions.state);
-    airflow.set(&certified_plan(&plan), Aim::Desired, Attempt::FIRST).await.expect("it takes it");
-    assert_eq!(airflow.read(&plan).await.expect("it answers"), plan.desired);
+    assert_eq!(airflow.read(&plan).await.expect("the read succeeds"), plan.preconditions.state);
+    airflow.set(&certified_plan(&plan), Aim::Desired, Attempt::FIRST).await.expect("the change succeeds");
+    assert_eq!(airflow.read(&plan).await.expect("the read succeeds"), plan.desired);
     let asked = server.asked();
     assert_eq!(
         asked[0],
@@ -183,7 +202,7 @@ async fn failed_tasks_are_cleared_run_by_run_as_a_dry_run_named_them_and_nothing
     airflow
         .set(&certified_plan(&plan), Aim::Desired, Attempt::FIRST)
         .await
-        .expect("once more clears nothing more");
+        .expect("a repeated call clears nothing further");
     airflow.set(&certified_plan(&plan), Aim::Rollback, Attempt::FIRST).await.expect("there is nothing to do");
     assert!(server.asked().iter().all(|asked| asked.starts_with("GET")));
 }
@@ -199,7 +218,7 @@ async fn a_failure_that_the_engine_notes_after_it_was_told_is_waited_for() {
         server.engine().failed = vec!["manual__one"];
     };
     let (state, ()) = tokio::join!(airflow.read(&plan), note);
-    assert_eq!(state.expect("it answers"), plan.preconditions.state);
+    assert_eq!(state.expect("the read succeeds"), plan.preconditions.state);
 }
 
 #[tokio::test]
@@ -210,7 +229,10 @@ async fn what_failed_in_the_same_run_before_the_plans_span_is_left_as_it_is() {
     let after = UnixMillis::new(1_790_000_000_000);
     let DesiredState::Retried { until, .. } = retry_plan(2).desired else { panic!("it is a retry") };
     let plan = Plan { desired: DesiredState::Retried { after, until }, ..retry_plan(2) };
-    airflow.set(&certified_plan(&plan), Aim::Desired, Attempt::FIRST).await.expect("there are two");
+    airflow
+        .set(&certified_plan(&plan), Aim::Desired, Attempt::FIRST)
+        .await
+        .expect("two tasks are within the limit");
     assert_eq!(server.engine().failed, Vec::<&str>::new());
     assert_eq!(server.engine().older, ["manual__one"]);
     let row = |is_dry, tasks: &str| (is_dry, "manual__one".to_owned(), tasks.to_owned());
@@ -230,17 +252,17 @@ async fn of_a_mapped_task_only_the_indexes_that_failed_in_the_span_run_again() {
         assert_eq!(
             asked[1],
             (true, "manual__one".to_owned(), named.clone()),
-            "what would be cleared is asked first"
+            "a dry run of the same request is sent first"
         );
         if clears_other_indexes {
             let refused = done.expect_err("index 1 failed before").to_string();
             assert!(
-                refused.contains("fetch[1]") && refused.contains("next: retry them by hand"),
+                refused.contains("fetch[1]") && refused.contains("next: retry the tasks manually"),
                 "{refused}"
             );
             assert_eq!((asked.len(), server.engine().failed.len()), (2, 1));
         } else {
-            done.expect("it names one index");
+            done.expect("only the listed index is cleared");
             assert_eq!(asked[2], (false, "manual__one".to_owned(), named));
         }
     }
@@ -267,21 +289,23 @@ async fn a_version_that_nobody_tried_retries_nothing_and_does_the_rest_with_a_wa
 async fn more_tasks_than_the_plan_allows_and_failures_of_another_time_are_left_alone() {
     let (airflow, server, _folder) = started(AirflowTarget::FailedTasks("flaky_ingest".to_owned())).await;
     // Two tasks in two runs have failed. With their downstream tasks there are four.
-    for (most, told) in
-        [(1, "2 is more than the 1"), (2, "4 is more than the 2"), (3, "4 is more than the 3")]
-    {
+    for (most, told) in [
+        (1, "2 tasks exceed the plan's limit of 1"),
+        (2, "4 tasks exceed the plan's limit of 2"),
+        (3, "4 tasks exceed the plan's limit of 3"),
+    ] {
         let plan = certified_plan(&retry_plan(most));
         let error = airflow.set(&plan, Aim::Desired, Attempt::FIRST).await.expect_err(told).to_string();
-        assert!(error.contains(&format!("{told} that the plan allows; next:")), "{error}");
+        assert!(error.contains(&format!("{told}; next:")), "{error}");
         assert!(clearings(&server.asked()).iter().all(|(is_dry, ..)| *is_dry), "most {most}");
     }
     assert_eq!(server.engine().failed.len(), 2);
     let (after, until) = (UnixMillis::new(1), UnixMillis::new(1_000_000_000_000));
     let early = Plan { desired: DesiredState::Retried { after, until }, ..retry_plan(20) };
-    assert_eq!(airflow.read(&early).await.expect("it answers"), early.desired);
+    assert_eq!(airflow.read(&early).await.expect("the read succeeds"), early.desired);
     airflow.set(&certified_plan(&early), Aim::Desired, Attempt::FIRST).await.expect("there is nothing to do");
     assert_eq!(server.engine().failed.len(), 2);
-    airflow.read(&pause_plan()).await.expect_err("these are not a switch");
+    airflow.read(&pause_plan()).await.expect_err("the target is not a switch");
 }
 
 #[tokio::test]
@@ -292,14 +316,14 @@ async fn a_retry_that_fails_halfway_says_how_many_tasks_run_again() {
         let plan = retry_plan(4);
         let error =
             airflow.set(&certified_plan(&plan), Aim::Desired, Attempt::FIRST).await.expect_err("it fails");
-        let reads = airflow.read(&plan).await.expect("it answers");
+        let reads = airflow.read(&plan).await.expect("the read succeeds");
         change(&mut server.engine());
         let left = server.engine().failed.len();
         (error, reads == plan.desired, left)
     };
     let (error, is_done, left) = told(&|engine| engine.refuses_run = Some("manual__two")).await;
     assert!(matches!(error, ActuatorError::Halfway { done: 1, of: 2, .. }), "{error:?}");
-    assert!(error.to_string().contains("1 of 2 failed tasks run again"), "{error}");
+    assert!(error.to_string().contains("retried 1 of 2 failed tasks"), "{error}");
     assert_eq!((is_done, left), (false, 1));
     // Runs are cleared in name order, so this failure occurs before anything is cleared.
     let (error, is_done, left) = told(&|engine| engine.refuses_run = Some("manual__one")).await;
@@ -318,19 +342,20 @@ async fn a_retry_that_fails_halfway_says_how_many_tasks_run_again() {
 async fn a_token_that_is_not_taken_any_more_is_renewed_once() {
     for refusal in ["token_expired", "token_invalid"] {
         let (airflow, server, _folder) = started(pool("extract_pool")).await;
-        airflow.read(&slots_plan()).await.expect("it answers");
+        airflow.read(&slots_plan()).await.expect("the read succeeds");
         server.engine().token = "token-2".to_owned();
         server.engine().other_token = refusal;
-        assert_eq!(airflow.read(&slots_plan()).await.expect("it answers"), slots(3), "{refusal}");
+        assert_eq!(airflow.read(&slots_plan()).await.expect("the read succeeds"), slots(3), "{refusal}");
         assert_eq!(server.engine().logins, 2);
-        airflow.read(&slots_plan()).await.expect("it answers");
+        airflow.read(&slots_plan()).await.expect("the read succeeds");
         assert_eq!(server.engine().logins, 2, "the new token is kept");
     }
 }
 
 #[tokio::test]
 async fn a_token_from_a_file_is_read_again_when_it_is_refused() {
-    let (server, folder) = (RecordedAirflow::start().await, tempfile::tempdir().expect("a folder"));
+    let (server, folder) =
+        (RecordedAirflow::start().await, tempfile::tempdir().expect("a temporary directory"));
     let token = secret(folder.path(), "token-1");
     let settings = AirflowSettings {
         login: AirflowLogin::Token(token.clone()),
@@ -352,22 +377,18 @@ async fn a_token_from_a_file_is_read_again_when_it_is_refused() {
 
 #[tokio::test]
 async fn what_airflow_refuses_is_told_with_what_to_do_and_changes_nothing() {
-    let (server, folder) = (RecordedAirflow::start().await, tempfile::tempdir().expect("a folder"));
+    let (server, folder) =
+        (RecordedAirflow::start().await, tempfile::tempdir().expect("a temporary directory"));
     let right = secret(folder.path(), PASSWORD);
     let actuator = |target, password: &SecretSource| {
         Airflow::new(settings(&server.url, target, password.clone()), HttpClient::new())
-            .expect("they are right")
+            .expect("the settings are valid")
     };
     let rows = [
-        (pool("none"), slots_plan(), "read pool none of Airflow", "The Pool with name: `"),
-        (dag("none"), pause_plan(), "read DAG none of Airflow", "The Dag with ID: `none` was not found"),
-        (
-            pool("extract_pool"),
-            pause_plan(),
-            "a switch that is paused or running",
-            "pool extract_pool of Airflow",
-        ),
-        (dag("flaky_ingest"), slots_plan(), "a pool's slots", "DAG flaky_ingest of Airflow"),
+        (pool("none"), slots_plan(), "read Airflow pool none", "The Pool with name: `"),
+        (dag("none"), pause_plan(), "read Airflow DAG none", "The Dag with ID: `none` was not found"),
+        (pool("extract_pool"), pause_plan(), "a pause/resume switch", "Airflow pool extract_pool"),
+        (dag("flaky_ingest"), slots_plan(), "a pool's slots", "Airflow DAG flaky_ingest"),
     ];
     for (target, plan, doing, said) in rows {
         let airflow = actuator(target, &right);
@@ -382,13 +403,13 @@ async fn what_airflow_refuses_is_told_with_what_to_do_and_changes_nothing() {
     actuator(pool("extract_pool"), &right)
         .set(&certified_plan(&slots_plan()), Aim::Desired, Attempt::FIRST)
         .await
-        .expect_err("no limit is not replaced by one");
+        .expect_err("an unlimited pool is not given a limit");
 
     let wrong = secret(folder.path(), "wrong");
     let error = actuator(pool("extract_pool"), &wrong).check().await.expect_err("the password is wrong");
     let error = error.to_string();
     assert!(error.contains("log in as admin") && error.contains("Invalid credentials"), "{error}");
-    assert!(error.contains("next: check the user, password"), "{error}");
+    assert!(error.contains("next: check the user, the password"), "{error}");
     assert_eq!(server.engine().slots["extract_pool"], -1);
     assert!(!server.engine().is_paused);
 }
@@ -397,16 +418,19 @@ async fn what_airflow_refuses_is_told_with_what_to_do_and_changes_nothing() {
 async fn an_airflow_that_is_away_or_something_else_is_told_so() {
     let (airflow, server, _folder) = started(pool("extract_pool")).await;
     server.engine().broken = Some(StatusCode::BAD_GATEWAY);
-    let error = airflow.read(&slots_plan()).await.expect_err("it is away").to_string();
+    let error = airflow.read(&slots_plan()).await.expect_err("Airflow is down").to_string();
     assert!(error.contains("502 Bad Gateway: upstream is away; next: wait"), "{error}");
     server.engine().broken = Some(StatusCode::OK);
     let error = airflow.read(&slots_plan()).await.expect_err("this is not Airflow").to_string();
-    assert!(error.contains("not what Airflow 3 says") && error.contains("upstream is away"), "{error}");
+    assert!(
+        error.contains("not in the format of Airflow 3") && error.contains("upstream is away"),
+        "{error}"
+    );
 
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let closed = format!("http://{}", listener.local_addr().expect("it is bound"));
     drop(listener);
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let settings = settings(&closed, pool("extract_pool"), secret(folder.path(), PASSWORD));
     let airflow = Airflow::new(settings, HttpClient::new()).expect("the settings are right");
     match airflow.check().await {
@@ -417,7 +441,7 @@ async fn an_airflow_that_is_away_or_something_else_is_told_so() {
 
 #[test]
 fn settings_that_cannot_be_right_are_refused_at_the_start() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let password = secret(folder.path(), PASSWORD);
     let new = |url: &str, target, password: &SecretSource| {
         Airflow::new(settings(url, target, password.clone()), HttpClient::new())
@@ -469,7 +493,7 @@ async fn many_dags_are_observed_with_one_request_for_each_hundred() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));
     tokio::spawn(axum::serve(listener, Router::new().route("/api/v2/dags", get(list))).into_future());
-    let folder = TempDir::new().expect("a folder for the test");
+    let folder = TempDir::new().expect("a temporary directory");
     let token = secret(folder.path(), "token");
     let settings =
         AirflowSettings { login: AirflowLogin::Token(token.clone()), ..settings(&url, dag("d0"), token) };

@@ -133,7 +133,10 @@ impl HttpFile {
         let mut file = std::fs::File::open(path).map_err(unreadable)?.take(MOST_FILE_BYTES + 1);
         let text = text_file::read_from(&mut file);
         if file.limit() == 0 {
-            return Err(ConfigError::of_file(&name, format!("it has more than {MOST_FILE_BYTES} bytes")));
+            return Err(ConfigError::of_file(
+                &name,
+                format!("the file is larger than {MOST_FILE_BYTES} bytes"),
+            ));
         }
         Self::parse(&name, &text.map_err(unreadable)?, path.parent().unwrap_or(Path::new("")))
     }
@@ -227,7 +230,9 @@ impl FileText {
             Some(span) => {
                 let timeout = Duration::from_millis(span.get_ref().0.as_millis());
                 if timeout.is_zero() || timeout > LONGEST_TIMEOUT {
-                    return Err(source.error(span.span(), "timeout is more than 0 and at most \"60s\""));
+                    return Err(
+                        source.error(span.span(), "timeout must be greater than 0 and at most \"60s\"")
+                    );
                 }
                 timeout
             }
@@ -236,7 +241,7 @@ impl FileText {
             None => ANSWER_BYTES,
             Some(bytes) if (1..=MOST_ANSWER_BYTES).contains(bytes.get_ref()) => bytes.into_inner(),
             Some(bytes) => {
-                let message = format!("answer_bytes is from 1 to {MOST_ANSWER_BYTES}");
+                let message = format!("answer_bytes must be between 1 and {MOST_ANSWER_BYTES}");
                 return Err(source.error(bytes.span(), message));
             }
         };
@@ -251,7 +256,7 @@ impl FileText {
         let requests = Requests { set: self.set, pause: self.pause, resume: self.resume };
         let target = match (self.tell, self.read, self.state) {
             (Some(tell), None, None) => {
-                requests.none(checking, "only [tell] notifies people")?;
+                requests.none(checking, "a file with [tell] must not have [set], [pause] or [resume]")?;
                 let known = Known { words: &FOR_NOTICE, secrets: &names };
                 let checked = checking.request(tell.get_ref(), known)?;
                 checking.says(&tell, &checked, &[Word::Policy], "{policy}")?;
@@ -263,8 +268,8 @@ impl FileText {
                 requests.described(checking, &names, &state, read)?
             }
             (_, _, _) => {
-                let message =
-                    "a file has [read] and [state], and what sets that; or [tell] alone, for a notice";
+                let message = "the file must have either [read], [state] and the requests that set the state, or \
+                     [tell] alone for a notification";
                 return Err(ConfigError::of_file(source.file, message));
             }
         };
@@ -310,8 +315,8 @@ impl Requests {
                 Ok(Described::Switch { paused: checking.pointer(paused)?, read, pause, resume })
             }
             (_, _, _) => {
-                let message = "[state] has one of `slots` (a pool), `number`, `choice` and `paused` (a switch): the \
-                               JSON pointer to it in the answer of [read]";
+                let message = "[state] must have exactly one of `slots` (a pool), `number`, `choice` or `paused` (a \
+                     switch), set to a JSON pointer into the response to [read]";
                 Err(checking.error(state.span(), message))
             }
         }
@@ -324,12 +329,15 @@ impl Requests {
         word: Word,
     ) -> Result<RequestTemplate, ConfigError> {
         if let Some(other) = [self.pause, self.resume].into_iter().flatten().next() {
-            let message = "[pause] and [resume] are for `paused`; everything else is set by [set]";
+            let message = "[pause] and [resume] require `paused` in [state]; use [set] for other states";
             return Err(checking.error(other.span(), message));
         }
         let name = format!("{{{}}}", word.name());
         let set = self.set.ok_or_else(|| {
-            ConfigError::of_file(checking.source.file, format!("[set] is missing: what sets {name}?"))
+            ConfigError::of_file(
+                checking.source.file,
+                format!("[set] is missing: add a request that sets {name}"),
+            )
         })?;
         let words = [Word::Target, Word::Seq, Word::Plan, Word::Key, word];
         let checked = checking.request(set.get_ref(), Known { words: &words, secrets })?;
@@ -354,7 +362,7 @@ impl Requests {
                 Ok((checking.request(pause.get_ref(), known)?, checking.request(resume.get_ref(), known)?))
             }
             (Some(_), _, _) | (None, _, _) => {
-                let message = "a switch is set by [set], or by [pause] and [resume] together";
+                let message = "a switch needs either [set], or both [pause] and [resume]";
                 Err(checking.error(state, message))
             }
         }
@@ -376,7 +384,7 @@ impl Checking<'_> {
             SecretText { file: Some(file), env: None } => SecretSource::File(self.folder.join(file)),
             SecretText { file: None, env: Some(variable) } => SecretSource::Environment(variable),
             SecretText { file: Some(_), env: Some(_) } | SecretText { file: None, env: None } => {
-                let message = format!("secret {} has either `file` or `env`", name.get_ref());
+                let message = format!("secret {} must have exactly one of `file` and `env`", name.get_ref());
                 return Err(self.error(span, message));
             }
         };
@@ -409,7 +417,8 @@ impl Checking<'_> {
         if text.is_empty() || text.starts_with('/') {
             Ok(text.clone())
         } else {
-            let message = format!("{text:?} is not a JSON pointer: it begins with `/`, such as \"/{text}\"");
+            let message =
+                format!("{text:?} is not a JSON pointer: it must start with `/`, such as \"/{text}\"");
             Err(self.error(pointer.span(), message))
         }
     }
@@ -422,8 +431,8 @@ impl Checking<'_> {
             .check(&address)
             .map_err(|error| self.error(text.url.span(), error.naming(&url.shown(&samples)).to_string()))?;
         if !self.in_clear && !known.secrets.is_empty() && !is_confidential(&address) {
-            let message = "secrets are sent to another machine only over https://; where the network between is \
-                           trusted, say `in_clear = true` at the top of this file";
+            let message = "secrets are sent to another machine only over https://; if the network is trusted, set \
+                 `in_clear = true` at the top of this file";
             return Err(self.error(text.url.span(), message));
         }
         let mut headers = Vec::new();
@@ -433,8 +442,12 @@ impl Checking<'_> {
                 .get_ref()
                 .parse::<HeaderName>()
                 .map_err(|_| self.error(name.span(), format!("{:?} is not a header name", name.get_ref())))?;
-            HeaderValue::from_str(&template.render(&samples, Form::Plain))
-                .map_err(|_| self.error(value.span(), format!("the header {name} cannot carry this")))?;
+            HeaderValue::from_str(&template.render(&samples, Form::Plain)).map_err(|_| {
+                self.error(
+                    value.span(),
+                    format!("the value of the header {name} contains invalid characters"),
+                )
+            })?;
             headers.push((name, template));
         }
         let body = match &text.body {
@@ -503,7 +516,7 @@ impl Checking<'_> {
         let status = |code: &Spanned<u16>| match StatusCode::from_u16(*code.get_ref()) {
             Ok(status) if status.as_u16() >= 200 && status.as_u16() < 600 => Ok(status),
             Ok(_) | Err(_) => {
-                let message = format!("{} is not a status of a final answer: 200 to 599", code.get_ref());
+                let message = format!("{} is not a final HTTP status: use 200 to 599", code.get_ref());
                 Err(self.error(code.span(), message))
             }
         };

@@ -60,7 +60,7 @@ impl Http {
             Described::Value { word: Word::Slots, .. } => "a pool's slots ([state] slots)".to_owned(),
             Described::Value { word, .. } => format!("a {0} ([state] {0})", word.name()),
             Described::Switch { .. } => "a switch ([state] paused)".to_owned(),
-            Described::Notice { .. } => "a notice ([tell])".to_owned(),
+            Described::Notice { .. } => "a notification ([tell])".to_owned(),
         };
         ActuatorError::OtherKind { plan: kind(plan), actuator }
     }
@@ -101,7 +101,7 @@ impl Http {
         if request.was_done_before(answer.status) {
             tracing::info!(
                 target: LOG_TARGET,
-                url = shown, status = %answer.status, "the engine says that this was done before"
+                url = shown, status = %answer.status, "the engine reports that this change was already applied"
             );
         }
         if request.is_success(answer.status) {
@@ -142,14 +142,14 @@ impl Found<'_> {
 
     fn number(&self, what: &str) -> Result<u32, ActuatorError> {
         let number = self.value.as_u64().and_then(|number| u32::try_from(number).ok());
-        number.ok_or_else(|| self.wrong(&format!("not a {what}, which is from 0 to 4294967295")))
+        number.ok_or_else(|| self.wrong(&format!("not a {what} (0 to 4294967295)")))
     }
 
     fn choice(&self) -> Result<ShortName, ActuatorError> {
-        let text = self.value.as_str().ok_or_else(|| self.wrong("not text"))?;
+        let text = self.value.as_str().ok_or_else(|| self.wrong("not a string"))?;
         // Discard the original error, because it quotes the text, which may contain a secret.
         ShortName::new(text)
-            .map_err(|_| self.wrong("not a name, which is 1 to 64 characters of a-z A-Z 0-9 . _ - / :"))
+            .map_err(|_| self.wrong("not a valid name (1 to 64 characters of a-z A-Z 0-9 . _ - / :)"))
     }
 
     fn truth(&self) -> Result<bool, ActuatorError> {
@@ -167,11 +167,11 @@ impl Actuator for Http {
         };
         let (answer, secrets) = self.send("read", request, words(plan, Digest::of(&plan.to_bytes()))).await?;
         let json: Value = serde_json::from_slice(&answer.body).map_err(|error| {
-            wrong(format!("the answer is not JSON ({error}): {}", said(&answer, secrets.values())))
+            wrong(format!("the response is not JSON ({error}): {}", said(&answer, secrets.values())))
         })?;
         let value = json.pointer(pointer).ok_or_else(|| {
             wrong(format!(
-                "the answer has nothing at {pointer:?}: compare [state] with {}",
+                "the response has no value at {pointer:?}: compare [state] with {}",
                 said(&answer, secrets.values())
             ))
         })?;

@@ -208,14 +208,14 @@ impl Known<'_> {
         }
         let placeholder = format!("{{{name}}}");
         let message = if Word::ALL.iter().any(|(_, other)| *other == name) {
-            format!("{placeholder} has no value in this request; known here: {}", self.list())
+            format!("{placeholder} has no value in this request; available placeholders: {}", self.list())
         } else {
             let secrets: Vec<String> =
                 self.secrets.iter().map(|secret| format!("{SECRET_PREFIX}{secret}")).collect();
             let names = self.words.iter().map(|word| word.name()).chain(secrets.iter().map(String::as_str));
             match nearest(name, names) {
-                Some(near) => format!("{placeholder} is not known here; did you mean {{{near}}}?"),
-                None => format!("{placeholder} is not known here; known are: {}", self.list()),
+                Some(near) => format!("unknown placeholder {placeholder}; did you mean {{{near}}}?"),
+                None => format!("unknown placeholder {placeholder}; available placeholders: {}", self.list()),
             }
         };
         Err(BadPlaceholder { placeholder, message })
@@ -316,8 +316,12 @@ mod tests {
             ("{slot}", "{slot}", "did you mean {slots}?"),
             ("{Slots}", "{Slots}", "did you mean {slots}?"),
             ("{secret.tokn}", "{secret.tokn}", "did you mean {secret.token}?"),
-            ("{temperature}", "{temperature}", "known are: {slots}, {target}, {seq}, {secret.token}"),
-            ("{key}", "{key}", "has no value in this request; known here: {slots}"),
+            (
+                "{temperature}",
+                "{temperature}",
+                "available placeholders: {slots}, {target}, {seq}, {secret.token}",
+            ),
+            ("{key}", "{key}", "has no value in this request; available placeholders: {slots}"),
         ];
         for (text, placeholder, message) in rows {
             let error = Template::parse(text, KNOWN).expect_err(text);

@@ -104,15 +104,15 @@ fn slots(slots: u32) -> DesiredState {
 }
 
 fn folder() -> tempfile::TempDir {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     write_token(folder.path(), "token-1");
     folder
 }
 
 fn write_token(folder: &Path, token: &str) {
     let path = folder.join("token");
-    std::fs::write(&path, token).expect("the folder is writable");
-    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).expect("it is ours");
+    std::fs::write(&path, token).expect("the directory is writable");
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).expect("the test owns the path");
 }
 
 fn http(text: &str, server: &str, folder: &Path) -> Http {
@@ -134,11 +134,11 @@ fn the_examples_for_other_engines_are_correct() {
 async fn a_pool_is_read_and_set_by_the_files_requests() {
     let (server, folder) = (RecordedAirflow::start().await, folder());
     let http = http(POOL, &server.url, folder.path());
-    assert_eq!(http.read(&plan()).await.expect("it answers"), slots(3));
-    http.set(&certified_plan(&plan()), Aim::Desired, Attempt::FIRST).await.expect("it takes it");
-    assert_eq!(http.read(&plan()).await.expect("it answers"), slots(6));
-    http.set(&certified_plan(&plan()), Aim::Rollback, Attempt::FIRST).await.expect("it takes it");
-    assert_eq!(http.read(&plan()).await.expect("it answers"), slots(3));
+    assert_eq!(http.read(&plan()).await.expect("the read succeeds"), slots(3));
+    http.set(&certified_plan(&plan()), Aim::Desired, Attempt::FIRST).await.expect("the change succeeds");
+    assert_eq!(http.read(&plan()).await.expect("the read succeeds"), slots(6));
+    http.set(&certified_plan(&plan()), Aim::Rollback, Attempt::FIRST).await.expect("the change succeeds");
+    assert_eq!(http.read(&plan()).await.expect("the read succeeds"), slots(3));
 }
 
 #[tokio::test]
@@ -149,15 +149,22 @@ async fn a_key_that_was_used_counts_as_done_and_the_way_back_and_the_next_attemp
         http.set(&certified_plan(&plan()), Aim::Desired, Attempt::FIRST).await.expect("done now or before");
     }
     assert_eq!(server.engine().slots["extract_pool"], 6);
-    assert_eq!(server.engine().runs.len(), 1, "the second request met a 409");
-    http.set(&certified_plan(&plan()), Aim::Rollback, Attempt::FIRST).await.expect("it takes it");
-    assert_eq!(http.read(&plan()).await.expect("it answers"), slots(3));
+    assert_eq!(server.engine().runs.len(), 1, "the second request got a 409");
+    http.set(&certified_plan(&plan()), Aim::Rollback, Attempt::FIRST).await.expect("the change succeeds");
+    assert_eq!(http.read(&plan()).await.expect("the read succeeds"), slots(3));
     let digest = certified_plan(&plan()).digest();
-    http.set(&certified_plan(&plan()), Aim::Desired, Attempt::FIRST.next()).await.expect("it takes it");
-    assert_eq!(http.read(&plan()).await.expect("it answers"), slots(6), "it is made a second time");
+    http.set(&certified_plan(&plan()), Aim::Desired, Attempt::FIRST.next())
+        .await
+        .expect("the change succeeds");
+    assert_eq!(
+        http.read(&plan()).await.expect("the read succeeds"),
+        slots(6),
+        "the change is applied a second time"
+    );
     let keys = ["1-desired", "1-rollback", "2-desired"].map(|change| format!("{digest}-{change}"));
     assert_eq!(server.engine().runs, keys);
-    let last = server.asked().into_iter().rfind(|asked| asked.starts_with("POST")).expect("it was asked");
+    let last =
+        server.asked().into_iter().rfind(|asked| asked.starts_with("POST")).expect("a request was sent");
     assert!(last.contains(&format!("{} plan 37", plan().target)), "{last}");
 }
 
@@ -175,14 +182,19 @@ async fn without_done_the_same_conflict_is_a_refusal() {
 #[tokio::test]
 async fn a_switch_is_paused_and_resumed() {
     let (server, folder) = (RecordedAirflow::start().await, folder());
-    let by_one = SWITCH.split("[resume]").next().expect("it begins").replace("[pause]", "[set]");
+    let by_one =
+        SWITCH.split("[resume]").next().expect("split yields at least one part").replace("[pause]", "[set]");
     for text in [SWITCH, &by_one] {
         let http = http(text, &server.url, folder.path());
-        assert_eq!(http.read(&pause_plan()).await.expect("it answers"), DesiredState::Running {});
-        http.set(&certified_plan(&pause_plan()), Aim::Desired, Attempt::FIRST).await.expect("it takes it");
-        assert_eq!(http.read(&pause_plan()).await.expect("it answers"), DesiredState::Paused {});
-        http.set(&certified_plan(&pause_plan()), Aim::Rollback, Attempt::FIRST).await.expect("it takes it");
-        assert_eq!(http.read(&pause_plan()).await.expect("it answers"), DesiredState::Running {});
+        assert_eq!(http.read(&pause_plan()).await.expect("the read succeeds"), DesiredState::Running {});
+        http.set(&certified_plan(&pause_plan()), Aim::Desired, Attempt::FIRST)
+            .await
+            .expect("the change succeeds");
+        assert_eq!(http.read(&pause_plan()).await.expect("the read succeeds"), DesiredState::Paused {});
+        http.set(&certified_plan(&pause_plan()), Aim::Rollback, Attempt::FIRST)
+            .await
+            .expect("the change succeeds");
+        assert_eq!(http.read(&pause_plan()).await.expect("the read succeeds"), DesiredState::Running {});
         let error = http.read(&plan()).await.expect_err("it is not a pool").to_string();
         assert!(error.contains("a pool's slots") && error.contains("a switch ([state] paused)"), "{error}");
         http.set(&certified_plan(&plan()), Aim::Desired, Attempt::FIRST).await.expect_err("it is not a pool");
@@ -193,8 +205,8 @@ async fn a_switch_is_paused_and_resumed() {
 async fn engine(begins: &str) -> (String, Arc<Mutex<String>>) {
     let text = Arc::new(Mutex::new(begins.to_owned()));
     let (read, written) = (Arc::clone(&text), Arc::clone(&text));
-    let read = move || async move { read.lock().expect("nobody panics").clone() };
-    let write = move |body: String| async move { *written.lock().expect("nobody panics") = body };
+    let read = move || async move { read.lock().expect("the lock is not poisoned").clone() };
+    let write = move |body: String| async move { *written.lock().expect("the lock is not poisoned") = body };
     let routes = Router::new().route("/it", get(read).put(write));
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));
@@ -208,7 +220,7 @@ fn changing(limits: Limits, from: DesiredState, to: DesiredState) -> Plan {
 
 #[tokio::test]
 async fn a_number_and_a_choice_are_read_and_set() {
-    let name = |name| ShortName::new(name).expect("it is one");
+    let name = |name| ShortName::new(name).expect("the value is valid");
     let (number, chosen) =
         (|value| DesiredState::Number { value }, |choice| DesiredState::Chosen { choice: name(choice) });
     let runs = Limits::Number { unit: "runs".to_owned(), min: 1, max: 12, max_step: 4 };
@@ -230,13 +242,13 @@ async fn a_number_and_a_choice_are_read_and_set() {
              [set]\nmethod = \"PUT\"\nurl = \"SERVER/it\"\nbody = '{body}'\n"
         );
         let http = http(&file, &url, folder.path());
-        assert_eq!(http.read(&plan).await.expect("it answers"), plan.preconditions.state);
-        http.set(&certified_plan(&plan), Aim::Desired, Attempt::FIRST).await.expect("it takes it");
-        assert_eq!(http.read(&plan).await.expect("it answers"), plan.desired);
-        http.set(&certified_plan(&plan), Aim::Rollback, Attempt::FIRST).await.expect("it takes it");
-        assert_eq!(http.read(&plan).await.expect("it answers"), plan.rollback);
-        "{\"it\":\"two words\"}".clone_into(&mut text.lock().expect("nobody panics"));
-        let error = http.read(&plan).await.expect_err("it is neither").to_string();
+        assert_eq!(http.read(&plan).await.expect("the read succeeds"), plan.preconditions.state);
+        http.set(&certified_plan(&plan), Aim::Desired, Attempt::FIRST).await.expect("the change succeeds");
+        assert_eq!(http.read(&plan).await.expect("the read succeeds"), plan.desired);
+        http.set(&certified_plan(&plan), Aim::Rollback, Attempt::FIRST).await.expect("the change succeeds");
+        assert_eq!(http.read(&plan).await.expect("the read succeeds"), plan.rollback);
+        "{\"it\":\"two words\"}".clone_into(&mut text.lock().expect("the lock is not poisoned"));
+        let error = http.read(&plan).await.expect_err("the value is neither a number nor a name").to_string();
         assert!(error.contains("/it"), "{error}");
         let error = http.read(&pause_plan()).await.expect_err("it is not a switch").to_string();
         assert!(error.contains(&format!("a {word} ([state] {word})")), "{error}");
@@ -249,12 +261,12 @@ fn what_is_no_name_is_told_without_the_secret_in_it() {
     let value = serde_json::json!("who has token-1");
     let error =
         Found { value: &value, pointer: "/it", secrets: &secrets }.choice().expect_err("it has spaces");
-    assert!(error.to_string().contains(r#""who has (secret)" at "/it" is not a name"#), "{error}");
+    assert!(error.to_string().contains(r#""who has (secret)" at "/it" is not a valid name"#), "{error}");
     assert!(!error.to_string().contains("token-1"), "{error}");
 }
 
 fn notice() -> Plan {
-    let policy = ShortName::new("scheduler-silent").expect("it is one");
+    let policy = ShortName::new("scheduler-silent").expect("the value is valid");
     let since = UnixMillis::new(1_800_000_000_000);
     changing(Limits::Notice {}, DesiredState::Untold {}, DesiredState::Told { policy, since })
 }
@@ -267,18 +279,18 @@ async fn people_are_told_of_the_policy_its_series_and_since_when() {
                 body = '{\"text\":\"{policy} since {since}: {series}\",\"key\":\"{key}\"}'\n";
     let folder = folder();
     let http = http(text, &url, folder.path());
-    http.set(&certified_plan(&plan), Aim::Desired, Attempt::FIRST).await.expect("it takes it");
+    http.set(&certified_plan(&plan), Aim::Desired, Attempt::FIRST).await.expect("the change succeeds");
     let expected = format!(
         "{{\"text\":\"scheduler-silent since 2027-01-15T08:00:00.000Z: {}\",\"key\":\"{}-1-desired\"}}",
         plan.verify.series,
         certified_plan(&plan).digest()
     );
-    assert_eq!(*told.lock().expect("nobody panics"), expected);
+    assert_eq!(*told.lock().expect("the lock is not poisoned"), expected);
     for (wrong, message) in [
         (text.replace("{policy}", "it"), "does not use {policy}"),
         (text.replace("[tell]", "[set]"), "or [tell] alone"),
         (format!("{text}[state]\nslots = \"/slots\"\n"), "or [tell] alone"),
-        (format!("{text}{}", text.replace("[tell]", "[set]")), "only [tell] notifies people"),
+        (format!("{text}{}", text.replace("[tell]", "[set]")), "a file with [tell] must not have [set]"),
     ] {
         let wrong = wrong.replace("SERVER", "http://h");
         let error = HttpFile::parse("engine.toml", &wrong, folder.path()).expect_err(message).to_string();
@@ -335,7 +347,7 @@ async fn a_webhooks_secret_is_a_part_of_its_url_or_the_whole_and_never_shown() {
         (
             "SERVER/services/{secret.hook}",
             "team/hook-3?sig=a%2Fb".to_owned(),
-            Some("/services/(secret): it answered 404"),
+            Some("/services/(secret): the engine returned 404"),
         ),
         ("{secret.hook}", away, Some("(secret) does not answer")),
     ];
@@ -354,7 +366,10 @@ async fn a_webhooks_secret_is_a_part_of_its_url_or_the_whole_and_never_shown() {
     }
     let changed = tell("{secret.hook}");
     write_token(folder.path(), "http://chat.example/services/team/hook-2");
-    let refused = changed.set(&notice, Aim::Desired, Attempt::FIRST).await.expect_err("it would go in clear");
+    let refused = changed
+        .set(&notice, Aim::Desired, Attempt::FIRST)
+        .await
+        .expect_err("the secret would be sent unencrypted");
     assert!(with_causes(&refused).contains("(secret) is not on this machine"), "{refused:?}");
 }
 
@@ -377,14 +392,14 @@ async fn an_answer_that_is_not_what_the_file_says_is_told() {
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));
     tokio::spawn(axum::serve(listener, routes).into_future());
     let rows = [
-        ("text", "the answer is not JSON"),
+        ("text", "the response is not JSON"),
         ("large", "has more than 1000 bytes"),
         ("never", "did not answer within 50 ms"),
         ("echo", "403 Forbidden: (secret) may not do this at all; next:"),
-        ("page", "the answer is not JSON"),
+        ("page", "the response is not JSON"),
         (r#""token-1""#, r#"compare [state] with {"pool": "(secret)"}"#),
         (r#"{"slots":"token-1"}"#, r#""(secret)" at "/pool/slots" is not a number of slots"#),
-        ("7", r#"has nothing at "/pool/slots""#),
+        ("7", r#"has no value at "/pool/slots""#),
         (r#"{"slots":-1}"#, r#"-1 at "/pool/slots" is not a number of slots"#),
         (r#"{"slots":"6"}"#, r#""6" at "/pool/slots" is not a number of slots"#),
         (r#"{"slots":6.5}"#, "is not a number of slots"),
@@ -410,7 +425,7 @@ async fn an_answer_that_is_not_what_the_file_says_is_told() {
     let switch = SWITCH
         .replace("SERVER/api/v2/dags/flaky_ingest\"", "SERVER/7\"")
         .replace("is_paused\"\n\n", "pool\"\n\n");
-    let error = http(&switch, &url, folder.path()).read(&pause_plan()).await.expect_err("it says 7");
+    let error = http(&switch, &url, folder.path()).read(&pause_plan()).await.expect_err("the value is 7");
     assert!(error.to_string().contains("7 at \"/pool\" is neither true nor false"), "{error}");
 }
 
@@ -424,7 +439,7 @@ fn a_wrong_file_is_refused_with_line_and_column() {
             "[read]\nmethd",
             "engine.toml:6:1: `methd` is not known here; did you mean `method`?",
         ),
-        ("{slots},", "{slts},", "engine.toml:17:43: {slts} is not known here; did you mean {slots}?"),
+        ("{slots},", "{slts},", "engine.toml:17:43: unknown placeholder {slts}; did you mean {slots}?"),
         ("{slots},", "3,", "engine.toml:13:1: this request does not use {slots}"),
         ("{slots},", "\"{slots},", "engine.toml:17:8: with its placeholders filled in, the body is not JSON"),
         (
@@ -444,11 +459,15 @@ fn a_wrong_file_is_refused_with_line_and_column() {
         ),
         ("https://h", "h", "is not an http"),
         ("https://h", "http://h", "engine.toml:7:7: secrets are sent to another machine only over https://"),
-        ("slots = \"/slots\"", "slots = \"slots\"", "it begins with `/`, such as \"/slots\""),
-        ("slots = \"/slots\"", "", "[state] has one of `slots`"),
-        ("slots = \"/slots\"", "slots = \"/slots\"\npaused = \"/p\"", "[state] has one of `slots`"),
+        ("slots = \"/slots\"", "slots = \"slots\"", "it must start with `/`, such as \"/slots\""),
+        ("slots = \"/slots\"", "", "[state] must have exactly one of `slots`"),
+        (
+            "slots = \"/slots\"",
+            "slots = \"/slots\"\npaused = \"/p\"",
+            "[state] must have exactly one of `slots`",
+        ),
         ("slots = \"/slots\"", "paused = \"/slots\"", "has no value in this request"),
-        ("expect = [200]", "expect = [20]", "20 is not a status of a final answer"),
+        ("expect = [200]", "expect = [20]", "20 is not a final HTTP status"),
         ("expect = [200]", "expect = [200]\ndone = [200]", "200 appears in both `expect` and `done`"),
         ("file = \"token\"", "file = \"missing\"", "cannot read the secret in"),
         (
@@ -456,13 +475,13 @@ fn a_wrong_file_is_refused_with_line_and_column() {
             "env = \"QUORATE_NO_SUCH_VARIABLE\"",
             "the environment variable QUORATE_NO_SUCH_VARIABLE is not set",
         ),
-        ("file = \"token\"", "", "secret token has either `file` or `env`"),
+        ("file = \"token\"", "", "secret token must have exactly one of `file` and `env`"),
         ("authorization = ", "\"not a name\" = ", "is not a header name"),
         ("[set]", "[sett]", "did you mean `set`?"),
-        ("[set]", "[pause]", "are for `paused`;"),
-        ("\n[secret", "timeout = \"0s\"\n[secret", "engine.toml:1:11: timeout is more than 0"),
+        ("[set]", "[pause]", "require `paused` in [state];"),
+        ("\n[secret", "timeout = \"0s\"\n[secret", "engine.toml:1:11: timeout must be greater than 0"),
         ("\n[secret", "timeout = 3\n[secret", "engine.toml:1:11: "),
-        ("\n[secret", "answer_bytes = 0\n[secret", "engine.toml:1:16: answer_bytes is from 1 to"),
+        ("\n[secret", "answer_bytes = 0\n[secret", "engine.toml:1:16: answer_bytes must be between 1 and"),
     ];
     let good = POOL.replace("SERVER", "https://h");
     HttpFile::parse("engine.toml", &good, folder.path()).expect("it is right");

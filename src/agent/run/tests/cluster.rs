@@ -43,7 +43,7 @@ impl Target {
     }
 
     pub(super) fn state(&self) -> DesiredState {
-        *self.state.lock().expect("no test panics while it holds this")
+        *self.state.lock().expect("the lock is not poisoned")
     }
 }
 
@@ -53,10 +53,10 @@ impl Actuator for Target {
     }
 
     async fn set(&self, plan: &Certified<Plan>, aim: Aim, attempt: Attempt) -> Result<(), ActuatorError> {
-        self.changes.lock().expect("no test panics while it holds this").push((aim, attempt));
+        self.changes.lock().expect("the lock is not poisoned").push((aim, attempt));
         let landed = (self.lands)(aim.of(plan.document()), aim);
         let landed = landed.ok_or_else(self.error)?;
-        *self.state.lock().expect("no test panics while it holds this") = landed;
+        *self.state.lock().expect("the lock is not poisoned") = landed;
         Ok(())
     }
 }
@@ -86,7 +86,7 @@ impl Cluster {
             while let Some(Submission { command, answer, .. }) = submissions.next().await {
                 let (digest, encoded) = (command.digest(), command);
                 let command = ControlCommand::decode(encoded.head(), &SharedBody::of(encoded.body()))
-                    .expect("it is one");
+                    .expect("the value is valid");
                 waiting.ordered([digest]);
                 if commands.send(command).await.is_err() {
                     break;
@@ -187,7 +187,7 @@ pub(super) fn start_with<A: Actuator + 'static>(
     let (sender, events) = mpsc::channel(100);
     let (stop, stopped) = oneshot::channel();
     let actuator = actuator(&sender);
-    let agent = Agent::open(settings, actuator, sender).expect("the folder is ours");
+    let agent = Agent::open(settings, actuator, sender).expect("the state directory is not locked");
     let task = tokio::spawn(agent.run(async { drop(stopped.await) }));
     Running { events, stop, task }
 }
@@ -206,7 +206,7 @@ impl Running {
     pub(super) async fn stop(self) {
         self.stop.send(()).expect("the agent listens");
         drop(self.events);
-        self.task.await.expect("it does not panic").expect("it ends well");
+        self.task.await.expect("it does not panic").expect("the agent exits cleanly");
     }
 }
 
@@ -215,7 +215,7 @@ pub(super) async fn stops_over(agent: Running, proof: &Equivocation) {
     let Running { mut events, stop: _stop, task } = agent;
     let told = loop {
         if let Event::Equivocation { contradiction, .. } =
-            events.recv().await.expect("it tells before it ends")
+            events.recv().await.expect("the agent emits the event before it exits")
         {
             break contradiction;
         }
@@ -227,5 +227,5 @@ pub(super) async fn stops_over(agent: Running, proof: &Equivocation) {
         }
         other => panic!("{other:?}"),
     }
-    listening.await.expect("it ends with the events");
+    listening.await.expect("the task exits when the event channel closes");
 }

@@ -72,7 +72,7 @@ impl Targets for Pools {
 
 impl Pools {
     async fn until(&self, holds: impl Fn(&Seen) -> bool) {
-        self.0.subscribe().wait_for(holds).await.expect("the sender is here");
+        self.0.subscribe().wait_for(holds).await.expect("the sender is alive");
     }
 
     fn hang(&self, numbers: std::ops::Range<u16>) {
@@ -125,7 +125,7 @@ impl Site {
             Engine::new("pools", NonZeroU16::new(AT_ONCE).expect("not zero")),
         );
         Self {
-            folder: tempfile::tempdir().expect("a folder for the test"),
+            folder: tempfile::tempdir().expect("a temporary directory"),
             feed,
             addresses,
             plan: plan_of_today(),
@@ -194,7 +194,7 @@ impl Site {
             envelopes_folder: None,
         };
         let ((sender, events), (stop, stopped)) = (mpsc::channel(10_000), oneshot::channel());
-        let agent = FleetAgent::open(settings, sender).expect("the folder is ours");
+        let agent = FleetAgent::open(settings, sender).expect("the state directory is not locked");
         let task = tokio::spawn(agent.run(self.pools.clone(), async { drop(stopped.await) }));
         Fleet { events, told: Vec::new(), stop, task }
     }
@@ -243,7 +243,7 @@ async fn all_shards_are_found_and_a_target_that_hangs_delays_no_other() {
     let mut second = site.agent("second", CALM);
     second.tells(68, "plan 37 changes nothing").await;
     assert_eq!(site.pools.0.borrow().sets, 68);
-    agent.stop().await.and(second.stop().await).expect("both end well");
+    agent.stop().await.and(second.stop().await).expect("both agents exit cleanly");
 }
 
 #[tokio::test]
@@ -257,7 +257,7 @@ async fn requests_are_bounded_and_a_stop_reaches_targets_that_wait_for_their_tur
     agent.tells(8, "on hold").await;
     site.pools.hang(0..0);
     agent.tells(12, "on hold").await;
-    agent.stop().await.expect("it ends well");
+    agent.stop().await.expect("the agent exits cleanly");
     let seen = site.pools.0.borrow();
     assert_eq!((seen.sets, seen.most_reading), (0, AT_ONCE.into()));
 }
@@ -270,17 +270,18 @@ async fn after_a_restart_without_heads_plans_are_taken_back_unless_stopped_or_da
     agent.tells(4, "receipt sent").await;
     site.publish(1..3, 9, Mode::Hold);
     agent.tells(2, "on hold").await;
-    agent.stop().await.expect("it ends well");
+    agent.stop().await.expect("the agent exits cleanly");
 
     // The replicas now replay the head from before the stop.
     site.feed.send_replace(Arc::new(Feed::new(verified_root(), [])));
     site.publish(1..2, 8, Mode::Act);
-    std::fs::write(site.folder.path().join("state/targets/pool+01.state"), "").expect("it is ours");
+    std::fs::write(site.folder.path().join("state/targets/pool+01.state"), "")
+        .expect("the test owns the path");
     let mut agent = site.agent("state", Millis::from_secs(1));
     agent.tells(1, "not served").await;
-    agent.tells(1, "took plan 37 back").await;
+    agent.tells(1, "rolled back plan 37").await;
     agent.tells(2, "heads are stale and the newest one holds").await;
-    agent.stop().await.expect("it ends well");
+    agent.stop().await.expect("the agent exits cleanly");
     assert!(site.pools.0.borrow().states.values().eq(&[3, 6, 6, 6].map(slots)));
 }
 
@@ -303,13 +304,16 @@ async fn a_contradiction_in_one_shard_stops_all_targets_until_it_is_cleared() {
     assert_eq!(site.pools.0.borrow().sets, 4);
 
     let folder = site.folder.path().join("state");
-    assert!(StateFile::open(&folder, &verified_root(), &id(0)).is_err(), "it would begin without marks");
+    assert!(
+        StateFile::open(&folder, &verified_root(), &id(0)).is_err(),
+        "a single-target agent would start without the high-water marks"
+    );
     StateFolder::open(&folder, &verified_root())
         .and_then(|folder| folder.clear())
         .expect("the agent has ended");
     let mut agent = site.agent("state", CALM);
     agent.tells(4, "applied plan 38").await;
-    agent.stop().await.expect("it ends well");
+    agent.stop().await.expect("the agent exits cleanly");
 }
 
 #[tokio::test]
@@ -321,7 +325,8 @@ async fn the_agent_of_one_target_finds_its_shard_and_blames_nobody() {
         let mut settings = settings(&site.addresses, site.folder.path(), CALM);
         (settings.trust.target, settings.trust.clock_tolerance) = (id(5), CALM);
         let (sender, mut events) = mpsc::channel(100);
-        let mut agent = Agent::open(settings, site.pools.clone(), sender).expect("the folder is ours");
+        let mut agent =
+            Agent::open(settings, site.pools.clone(), sender).expect("the state directory is not locked");
         agent.find_shard();
         let told = async {
             while let Some(event) =
@@ -330,7 +335,7 @@ async fn the_agent_of_one_target_finds_its_shard_and_blames_nobody() {
                 assert!(!matches!(event, Event::ReplicaFault { kind: FaultKind::Foreign, .. }), "{event}");
             }
         };
-        Box::pin(agent.run(told)).await.expect("it ends well");
+        Box::pin(agent.run(told)).await.expect("the agent exits cleanly");
     }
     assert_eq!(site.pools.0.borrow().states, [(id(5), slots(6))].into());
 }
@@ -344,14 +349,14 @@ async fn only_bound_targets_of_the_pinned_owner_are_served_also_after_a_restart(
         agent.tells(1, "not served: this agent's key is not bound").await;
         agent.tells(1, "receipt sent").await;
         agent.tells(1, "warning: `stale_after` is 60 s, but the cluster's is 300 s").await;
-        agent.stop().await.expect("it ends well");
+        agent.stop().await.expect("the agent exits cleanly");
         site.publish_roster(9, &[(0, "ours", true), (2, "theirs", true), (3, "ours", true)], has_digest);
         let mut agent = site.agent("state", CALM);
         agent.tells(1, "not served: it belongs to theirs").await;
         agent.tells(1, "applied plan").await;
         site.publish_roster(10, &[(3, "ours", true)], has_digest);
         agent.tells(1, "the target was removed").await;
-        agent.stop().await.expect("it ends well");
+        agent.stop().await.expect("the agent exits cleanly");
         assert_eq!(site.pools.0.borrow().states, [(id(0), slots(6)), (id(3), slots(6))].into());
     }
 }
@@ -367,9 +372,9 @@ async fn a_roster_that_the_head_does_not_name_entitles_to_nothing() {
     });
     let mut agent = site.agent("state", CALM);
     let asked = site.asked_for_rosters.subscribe().wait_for(|asked| *asked > 2).await.map(drop);
-    asked.expect("the sender is here");
+    asked.expect("the sender is alive");
     site.roster.send_replace(genuine);
     agent.tells(1, "not served: this agent's key is not bound").await;
-    agent.stop().await.expect("it ends well");
+    agent.stop().await.expect("the agent exits cleanly");
     assert_eq!(site.pools.0.borrow().sets, 0);
 }

@@ -17,14 +17,14 @@ fn starved() -> Genesis {
         vec![Step::Found("p1".to_owned()), Step::Not, Step::All(3)],
     ];
     let names = ["backlog", "done", "started"].map(str::to_owned).to_vec();
-    let expression = Expression::new(names, steps.concat()).expect("it is one");
+    let expression = Expression::new(names, steps.concat()).expect("the expression is valid");
     let absent = Condition::Absence { after_milli_intervals: 1500 };
     let mut genesis = genesis(&[absent.clone(), absent]);
     let other = genesis.policies[0].indicator.clone();
     let hold = Millis::from_secs(20);
     genesis.policies[0].condition =
         Condition::Expression { expression: Box::new(expression), others: vec![other.clone(), other], hold };
-    genesis.check().expect("it is sound");
+    genesis.check().expect("the genesis is valid");
     genesis
 }
 
@@ -40,25 +40,32 @@ fn an_expression_is_found_when_it_has_held_for_its_time_at_every_point() {
     let found = |since| Some((Symptom::Expression, agreed(since)));
     let said = |symptom, since| Some((symptom, agreed(since)));
     let steps = [
-        (100, "it begins", yes, holds, alive, None),
-        (101, "it lasts", yes, holds, alive, None),
-        (102, "for its time", yes, holds, alive, found(100)),
-        (103, "for some points", yes, disputed, alive, said(Symptom::Disputed, 100)),
+        (100, "the symptom starts", yes, holds, alive, None),
+        (101, "the hold time is running", yes, holds, alive, None),
+        (102, "the hold time has passed", yes, holds, alive, found(100)),
+        (
+            103,
+            "the expression holds only for some points",
+            yes,
+            disputed,
+            alive,
+            said(Symptom::Disputed, 100),
+        ),
         (104, "a series without samples", yes, missing, alive, None),
         (105, "too few reports", yes, unknown, alive, said(Symptom::Unconfirmed, 105)),
-        (106, "nobody has started", yes, by_zero, alive, None),
-        (107, "what had its time goes on", yes, holds, alive, found(100)),
+        (106, "division by zero", yes, by_zero, alive, None),
+        (107, "a symptom past its hold time stays active", yes, holds, alive, found(100)),
         (108, "an unconfirmed window", Finality::Unconfirmed, holds, alive, said(Symptom::Unconfirmed, 100)),
-        (109, "and after it", yes, holds, alive, found(100)),
-        (110, "another policy's finding ends it", yes, holds, silence, None),
-        (111, "it begins anew", yes, holds, alive, None),
-        (112, "what has not had its time", yes, missing, alive, None),
-        (113, "begins anew", yes, holds, alive, None),
-        (114, "and lasts", yes, holds, alive, None),
-        (115, "for its time again", yes, holds, alive, found(113)),
-        (116, "one part decides", yes, unread, alive, None),
-        (117, "so it has ended", yes, holds, alive, None),
-        (118, "and stays so", yes, ends, alive, None),
+        (109, "the window after the unconfirmed one", yes, holds, alive, found(100)),
+        (110, "another policy's finding ends the symptom", yes, holds, silence, None),
+        (111, "the symptom starts again", yes, holds, alive, None),
+        (112, "samples are missing during the hold time", yes, missing, alive, None),
+        (113, "the hold time restarts", yes, holds, alive, None),
+        (114, "the hold time is running again", yes, holds, alive, None),
+        (115, "the hold time has passed again", yes, holds, alive, found(113)),
+        (116, "one false operand decides the result", yes, unread, alive, None),
+        (117, "the symptom had ended, so the hold time restarts", yes, holds, alive, None),
+        (118, "the expression is false", yes, ends, alive, None),
     ];
     let genesis = starved();
     let mut analyzer = Analyzer::new(&genesis);
@@ -68,7 +75,7 @@ fn an_expression_is_found_when_it_has_held_for_its_time_at_every_point() {
         let own = findings.iter().find(|finding| finding.policy.as_deref() == Some("p0"));
         assert_eq!(own.map(|finding| (finding.symptom, finding.since)), expected, "{index}: {what}");
         let bytes = borsh::to_vec(&analyzer).expect("writing to memory does not fail");
-        analyzer = borsh::from_slice(&bytes).expect("own bytes");
+        analyzer = borsh::from_slice(&bytes).expect("the encoded state decodes");
         assert!(analyzer.fits(&genesis), "{what}");
     }
 }
@@ -102,12 +109,12 @@ fn what_one_wrong_report_brings_together_is_disputed() {
         Step::Compare(Comparison::More),
     ];
     let names = ["a", "b"].map(str::to_owned).to_vec();
-    let expression = Expression::new(names, steps.to_vec()).expect("it is one");
+    let expression = Expression::new(names, steps.to_vec()).expect("the expression is valid");
     let mut genesis = genesis(&[threshold(Side::Above, 1, 0, 0)]);
     let others = vec![genesis.policies[0].indicator.clone()];
     genesis.policies[0].condition =
         Condition::Expression { expression: Box::new(expression), others, hold: Millis::ZERO };
-    genesis.check().expect("it is sound");
+    genesis.check().expect("the genesis is valid");
     let report = |values: [i64; 2]| values.map(|value| Some(Quantity::from_i64(value))).to_vec();
     let honest = [(report([10, 0]), 1), (report([0, 10]), 1), (report([10, 10]), 1)];
     for (liar, expected) in [([10, 10], Symptom::Expression), ([9, 9], Symptom::Disputed)] {
@@ -139,7 +146,7 @@ fn a_window_that_lacks_readings_says_nothing_of_an_expression() {
 fn that_nothing_was_found_says_nothing_where_the_other_expression_is_unknown() {
     let expression = |names: &[&str], steps: &[Step]| {
         let names = names.iter().map(|name| (*name).to_owned()).collect();
-        Box::new(Expression::new(names, steps.to_vec()).expect("it is one"))
+        Box::new(Expression::new(names, steps.to_vec()).expect("the expression is valid"))
     };
     // p0 is `done / started < 1`, and p1 is its negation.
     let half = [
@@ -161,8 +168,8 @@ fn that_nothing_was_found_says_nothing_where_the_other_expression_is_unknown() {
         others: Vec::new(),
         hold: Millis::ZERO,
     };
-    genesis.check().expect("it is sound");
-    for (what, started, expected) in [("all", 1, "p1"), ("half", 2, "p0"), ("nothing can be said", 0, "")] {
+    genesis.check().expect("the genesis is valid");
+    for (what, started, expected) in [("all", 1, "p1"), ("half", 2, "p0"), ("division by zero", 0, "")] {
         let window = closed(100, Finality::Confirmed, vec![exactly(1), exactly(1), exactly(started)]);
         let found = Analyzer::new(&genesis).advance(&window, agreed(100));
         let names: String = found.iter().filter_map(|finding| finding.policy.as_deref()).collect();
@@ -191,10 +198,10 @@ fn an_expression_that_asks_for_its_own_finding_ends_at_another_bound() {
     steps.push(Step::Found("p0".to_owned()));
     steps.extend(more_than(5));
     steps.extend([Step::All(2), Step::Any(2)]);
-    let expression = Expression::new(vec!["backlog".to_owned()], steps).expect("it is one");
+    let expression = Expression::new(vec!["backlog".to_owned()], steps).expect("the expression is valid");
     let (expression, hold) = (Box::new(expression), Millis::ZERO);
     let genesis = genesis(&[Condition::Expression { expression, others: Vec::new(), hold }]);
-    genesis.check().expect("it is sound");
+    genesis.check().expect("the genesis is valid");
     let mut analyzer = Analyzer::new(&genesis);
     let rows = [(10, false), (21, true), (10, true), (6, true), (5, false), (10, false)];
     for (index, (backlog, expected)) in (100..).zip(rows) {

@@ -39,7 +39,7 @@ fn a_missing_gauge_blinds_and_events_that_do_not_happen_do_not() {
         ("a gauge", above(), Statistic::Last, vec![gone], true),
         ("failures", above(), Statistic::Increase, vec![gone], false),
         ("completions", stall(), Statistic::Increase, vec![gone, exactly(0)], false),
-        ("what waits for them", stall(), Statistic::Increase, vec![exactly(3), gone], true),
+        ("the backlog of a stall detector", stall(), Statistic::Increase, vec![exactly(3), gone], true),
     ];
     for (what, condition, statistic, readings, expected) in rows {
         let mut analyzer = Analyzer::new(&falling_back(condition, statistic));

@@ -61,8 +61,7 @@ impl Committee {
             ];
             let changed = parts.into_iter().filter(|(_, before, after)| before != after);
             changes.extend(
-                changed
-                    .map(|(what, before, after)| format!("{what} of {}: {before}, then {after}", old.name)),
+                changed.map(|(what, before, after)| format!("{what} of {}: {before} -> {after}", old.name)),
             );
         }
         let joining =
@@ -116,14 +115,18 @@ impl fmt::Display for Committee {
         } = self;
         writeln!(
             f,
-            "epoch {epoch}: {} replicas agree by {}; {decide} decide, {may_fail} may fail or lie",
+            "epoch {epoch}: {} replicas run {}; the quorum is {decide}, tolerating {may_fail} faulty",
             replicas.len(),
             protocol.name()
         )?;
         replicas.iter().try_for_each(|replica| writeln!(f, "  {replica}"))?;
-        writeln!(f, "{owners_needed} of these owners sign the next root: {}", owners.join(", "))?;
+        writeln!(
+            f,
+            "the next root needs signatures from {owners_needed} of these owners: {}",
+            owners.join(", ")
+        )?;
         writeln!(f, "operators: {}", operators.join(", "))?;
-        write!(f, "trusted until {until}")
+        write!(f, "valid until {until}")
     }
 }
 
@@ -152,7 +155,8 @@ impl fmt::Display for Shown {
 pub(super) fn without_agent(unheard: &[TargetId]) -> Option<String> {
     (!unheard.is_empty()).then(|| {
         format!(
-            "agents that are away, or too old for another root: {}; upgrade them first",
+            "the agents of these targets are down or too old to follow a new root: {}; upgrade them \
+             first",
             some_names(unheard)
         )
     })

@@ -74,7 +74,10 @@ fn unusual_threshold(before: &Root, next: &Root) -> Option<String> {
     let (owners, needed) = (next.owners.len(), next.owner_threshold);
     let usual = Draft::default_threshold(owners);
     (owners != before.owners.len() && needed != usual).then(|| {
-        format!("{needed} of {owners} owners would sign roots, and a new cluster would need {usual}: for that, delete `owners_needed` in the draft")
+        format!(
+            "{needed} of {owners} owners would have to sign roots, but the default is {usual}: to use the \
+             default, delete `owners_needed` from the draft"
+        )
     })
 }
 
@@ -123,12 +126,13 @@ impl Proposal {
         let (before, after) = (Committee::of(before, &addresses), Committee::of(next, &[]));
         let mut changes = changes(&before, &after);
         if let Some((old, new)) = rules_in_force.zip(next.rules).filter(|(old, new)| old != new) {
-            changes.insert(0, format!("rules: {old}, then {new}"));
+            changes.insert(0, format!("rules: {old} -> {new}"));
         }
         let newest = Rules::NEWEST.number();
         let newer_rules = (!next.standby && next.rules < Some(newest)).then_some(newest);
         changes.extend(
-            next.standby.then(|| "stands by until the threat level recommends its protocol".to_owned()),
+            next.standby
+                .then(|| "stays on standby until the threat level recommends its protocol".to_owned()),
         );
         let begins_at = next.recovery.map(|recovery| recovery.height);
         let (file, unheard) = (file.display().to_string(), Vec::new());
@@ -158,21 +162,19 @@ fn changes(before: &Committee, after: &Committee) -> Vec<String> {
     compare("owner ", names(&before.owners), names(&after.owners));
     compare("operator ", names(&before.operators), names(&after.operators));
     if after.may_fail < before.may_fail {
-        changes.push(format!(
-            "replicas that may fail or lie: {}, then only {}",
-            before.may_fail, after.may_fail
-        ));
+        changes.push(format!("faulty replicas tolerated: {} -> only {}", before.may_fail, after.may_fail));
     }
     if before.owners_needed != after.owners_needed {
-        changes.push(format!("owners who must sign: {}, then {}", before.owners_needed, after.owners_needed));
+        changes
+            .push(format!("owner signatures required: {} -> {}", before.owners_needed, after.owners_needed));
     }
     if before.protocol != after.protocol {
         let [before, after] = [before, after].map(|committee| committee.protocol.name());
-        changes.push(format!("agrees by {before}, then by {after}"));
+        changes.push(format!("consensus protocol: {before} -> {after}"));
     }
     let EpochParameters { window, series_limit, checkpoint_interval } = after.parameters;
     if let Some(window) = window.filter(|window| before.parameters.window != Some(*window)) {
-        changes.push(format!("windows of {}, with the usual times for them", span_text(window)));
+        changes.push(format!("windows of {}, with the default timing for that length", span_text(window)));
     }
     if let Some(limit) = series_limit.filter(|limit| before.parameters.series_limit != Some(*limit)) {
         changes.push(format!("reports of at most {limit} series"));
@@ -183,7 +185,7 @@ fn changes(before: &Committee, after: &Committee) -> Vec<String> {
         changes.push(format!("a checkpoint every {interval} heights"));
     }
     if before.until != after.until {
-        changes.push(format!("trusted until {}, then {}", before.until, after.until));
+        changes.push(format!("valid until: {} -> {}", before.until, after.until));
     }
     changes
 }
@@ -204,19 +206,24 @@ impl fmt::Display for Proposal {
             warnings,
         } = self;
         let rules = after.rules.unwrap_or(1);
-        writeln!(f, "{file}: epoch {}, by rules {rules}, would follow epoch {}", after.epoch, before.epoch)?;
+        writeln!(
+            f,
+            "{file}: epoch {}, with rules {rules}, would follow epoch {}",
+            after.epoch, before.epoch
+        )?;
         if let Some(height) = begins_at {
             writeln!(
                 f,
-                "epoch {} has lost its quorum: what it decided after height {height} is lost, and every target is on hold until its \
-                 owner's operator resumes it. Do not sign this while a quorum of that epoch runs",
+                "epoch {} has lost its quorum: everything it committed after height {height} is lost, \
+                 and every target is on hold until an operator of its owner resumes it. Do not sign \
+                 this while a quorum of that epoch is still running",
                 before.epoch
             )?;
         }
         changes.iter().try_for_each(|change| writeln!(f, "  {change}"))?;
         writeln!(
             f,
-            "replicas that may fail or lie: {} of {} now, {} of {} then",
+            "faulty replicas tolerated: {} of {} now, {} of {} in the next epoch",
             before.may_fail,
             before.replicas.len(),
             after.may_fail,
@@ -224,7 +231,7 @@ impl fmt::Display for Proposal {
         )?;
         writeln!(
             f,
-            "to be signed by {} of the present owners ({}) and {} of the next ({})",
+            "needs signatures from {} of the current owners ({}) and {} of the next epoch's owners ({})",
             before.owners_needed,
             before.owners.join(", "),
             after.owners_needed,
@@ -289,7 +296,7 @@ mod tests {
     #[test]
     fn older_and_unknown_rules_are_refused() {
         for (requested, in_force) in [(2, Some(2)), (3, Some(2)), (1, None)] {
-            check_rules(requested, in_force).expect("the move is possible");
+            check_rules(requested, in_force).expect("the upgrade is allowed");
         }
         for (requested, expected) in
             [(1, "cannot return to rules 1"), (0, "are unknown"), (99, "are unknown")]
@@ -307,7 +314,7 @@ mod tests {
         };
         let (kept, moved) = (text(Some(2), 2), text(Some(2), 3));
         assert!(kept.contains("propose next.toml --rules 3") && !kept.contains("  rules: "), "{kept}");
-        assert!(moved.contains("  rules: 2, then 3") && !moved.contains("--rules"), "{moved}");
+        assert!(moved.contains("  rules: 2 -> 3") && !moved.contains("--rules"), "{moved}");
         assert!(text(None, 2).contains("the rules in force are unknown"));
     }
 

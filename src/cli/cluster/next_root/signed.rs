@@ -47,11 +47,12 @@ impl fmt::Display for Signed {
         let Self { file, signed_by, missing, missing_next } = self;
         write!(f, "{file}: signed by {}", signed_by.join(", "))?;
         if *missing == 0 && *missing_next == 0 {
-            return write!(f, ": enough\n  next: quorate cluster submit {file}");
+            return write!(f, ": enough signatures\n  next: quorate cluster submit {file}");
         }
         write!(
             f,
-            "; still missing: {missing} of the present owners, {missing_next} of the next\n  next: pass it on"
+            "; still missing: {missing} of the current owners, {missing_next} of the next epoch's \
+             owners\n  next: pass the file to another owner"
         )
     }
 }

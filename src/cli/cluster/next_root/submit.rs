@@ -36,7 +36,7 @@ pub(super) async fn submit(
     } else {
         VerifiedRoot::following(root.before(), &bytes).map_err(|error| {
             Failure::refused(anyhow::anyhow!("{}: {error}", file.display()))
-                .next("`quorate cluster propose` says who must sign, and what is in force")
+                .next("run `quorate cluster propose` to see the current epoch and who must sign")
         })?
     };
     let mut refusals = Refusals::new(output);
@@ -46,10 +46,14 @@ pub(super) async fn submit(
         client.submit_root(&root, &next, refusals.collect()).await
     };
     let served_by = served_by.map_err(|error| {
-        let may_have_split = next.root().recovery.is_some() && matches!(error, OperatorClientError::NotCommitted { .. });
+        let may_have_split =
+            next.root().recovery.is_some() && matches!(error, OperatorClientError::NotCommitted { .. });
         let failure = operator::failure(error);
         if may_have_split {
-            failure.next("run `quorate status`: replicas that have closed the epoch may have followed this root alone (docs/recovery.md)")
+            failure.next(
+                "run `quorate status`: the replicas that closed the epoch may have adopted this root \
+                 without the others (docs/recovery.md)",
+            )
         } else {
             failure
         }
@@ -110,7 +114,11 @@ struct StandsBy {
 
 impl fmt::Display for StandsBy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.has_begun { write!(f, "epoch {} has begun", self.standby.epoch) } else { self.standby.fmt(f) }
+        if self.has_begun {
+            write!(f, "epoch {} has started", self.standby.epoch)
+        } else {
+            self.standby.fmt(f)
+        }
     }
 }
 
@@ -127,7 +135,8 @@ impl fmt::Display for Begun {
         let Self { epoch, served_by, asked } = self;
         write!(
             f,
-            "epoch {epoch} has begun, as {served_by} of {asked} replicas say\n  next: if the root adds replicas, start them: `quorate join --help`"
+            "epoch {epoch} has started, confirmed by {served_by} of {asked} replicas\n  next: if the \
+             root adds replicas, start them: `quorate join --help`"
         )
     }
 }

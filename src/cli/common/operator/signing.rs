@@ -58,7 +58,9 @@ impl Session {
                 delivered => return Ok((signed, delivered.map_err(failure)?)),
             }
             // A closed output must not cancel a stop.
-            let _ = self.output.say("another request of this key was ordered first; signing again");
+            let _ = self.output.say(
+                "another request signed with this key was committed first; retrying with a higher counter",
+            );
             // Concurrent requests have different digests, which provides the jitter.
             tokio::time::sleep(backoff * u32::from(digest.as_bytes()[0]) / 256).await;
             (backoff, refused_counter) = (MAX_BACKOFF.min(backoff * 2), signed.counter);
@@ -107,7 +109,7 @@ impl Session {
         let bytes = envelope.to_json().len();
         if bytes > MAX_TARGET_CHANGE_BYTES {
             let error = anyhow::anyhow!(
-                "the request has {bytes} bytes; replicas take at most {MAX_TARGET_CHANGE_BYTES}"
+                "the request has {bytes} bytes, but replicas accept at most {MAX_TARGET_CHANGE_BYTES}"
             );
             return Err(Failure::refused(error).next("change some of the targets first, and then the rest"));
         }
@@ -132,7 +134,8 @@ fn now_by(agreed: UnixMillis, wall: UnixMillis, output: Output) -> Result<UnixMi
     let (by, way) = if ahead > behind { (ahead, "ahead of") } else { (behind, "behind") };
     let seconds = by.as_millis() / 1000;
     output.say(format_args!(
-        "this machine's clock is {seconds} s {way} the cluster's agreed time, which dates the request"
+        "this machine's clock is {seconds} s {way} the cluster's agreed time; using the agreed time \
+         for the request"
     ))?;
     Ok(agreed)
 }

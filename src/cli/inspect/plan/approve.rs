@@ -68,14 +68,14 @@ fn not_one(name: &PlanName, named: &[AwaitingPlan], others: &[AwaitingPlan]) -> 
         plans.collect::<Vec<_>>().join(", ")
     };
     if !named.is_empty() {
-        let error = anyhow::anyhow!("{} plans {name} wait for approvals: {}", named.len(), list(named));
-        return Failure::refused(error).next("name one by its digest");
+        let error = anyhow::anyhow!("{} plans {name} are waiting for approval: {}", named.len(), list(named));
+        return Failure::refused(error).next("select one by its digest");
     }
-    let error = anyhow::anyhow!("no plan {name} waits for approvals");
+    let error = anyhow::anyhow!("no plan {name} is waiting for approval");
     Failure::refused(error).next(if others.is_empty() {
-        "none does; `quorate plan list` lists the plans with their targets' modes".to_owned()
+        "no plans are pending; `quorate plan list` lists the plans with their targets' modes".to_owned()
     } else {
-        format!("these do: {}", list(others))
+        format!("pending plans: {}", list(others))
     })
 }
 
@@ -118,12 +118,12 @@ impl fmt::Display for Shown<'_> {
         writeln!(f, "  digest     {digest}")?;
         let why = because(plan.reason);
         writeln!(f, "  changes    {} -> {}, because of {why}", plan.preconditions.state, plan.desired)?;
-        writeln!(f, "  way back   {}", plan.rollback)?;
+        writeln!(f, "  rollback   {}", plan.rollback)?;
         writeln!(f, "  issued     {}, expires {}", Utc(plan.issued_at), Utc(plan.expires_at))?;
         write!(f, "  approvals  {}", Awaited(awaits))?;
         if awaits.missing() > 1 {
             let others: Vec<&str> = others.iter().copied().collect();
-            write!(f, "; after yours, operators of these owners may: {}", others.join(", "))?;
+            write!(f, "; after yours, operators of these owners can approve: {}", others.join(", "))?;
         }
         Ok(())
     }

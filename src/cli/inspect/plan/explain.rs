@@ -123,10 +123,10 @@ impl fmt::Display for CycleAccount {
         let confirmed = if self.confirmed { "confirmed by a quorum" } else { "not confirmed by a quorum" };
         writeln!(f, "cycle {}: window {}, {confirmed}", self.cycle, self.window)?;
         writeln!(f, "  until      {}", Utc(self.closes_at))?;
-        writeln!(f, "  decided    {} of agreed time", Utc(self.agreed_time))?;
+        writeln!(f, "  decided    {} (agreed time)", Utc(self.agreed_time))?;
         write!(f, "  reported   {}", self.reporters.join(" "))?;
         if !self.partial.is_empty() {
-            write!(f, "; in part, and so not counted: {}", self.partial.join(" "))?;
+            write!(f, "; incomplete and not counted: {}", self.partial.join(" "))?;
         }
         for (replica, sources) in &self.missed {
             write!(f, "; {replica} not counted for {}", sources.join(", "))?;
@@ -227,15 +227,16 @@ impl PlanAccount {
         });
         let target = snapshot.genesis.target(&plan.target);
         let rests = target.map_or(String::new(), |target| {
-            format!(", {} plans an hour, {} apart", target.plans_per_hour, span(target.cooldown))
+            format!(
+                ", at most {} plans per hour, at least {} apart",
+                target.plans_per_hour,
+                span(target.cooldown)
+            )
         });
         Self {
             event,
             target: plan.target.clone(),
-            change: format!(
-                "{} -> {}, taken back to {}",
-                plan.preconditions.state, plan.desired, plan.rollback
-            ),
+            change: format!("{} -> {} (rollback: {})", plan.preconditions.state, plan.desired, plan.rollback),
             over,
             digest: Digest::of(&body),
             equals_the_certified: certified.map(|certified| certified == body),
@@ -253,16 +254,16 @@ impl fmt::Display for PlanAccount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{} for {}: {}", self.event, self.target, self.change)?;
         for other in &self.over {
-            writeln!(f, "  over       {other}")?;
+            writeln!(f, "  overrides  {other}")?;
         }
         writeln!(f, "  limits     {}", self.limits)?;
-        writeln!(f, "  before     {}", self.history)?;
+        writeln!(f, "  history    {}", self.history)?;
         let checker = self.checker.join(", ");
         writeln!(f, "  checker    {}", if checker.is_empty() { "breaks no invariant" } else { &checker })?;
         write!(f, "  digest     {}", self.digest)?;
         match self.equals_the_certified {
-            Some(true) => write!(f, ", the {} that is served", self.event),
-            Some(false) => write!(f, ", which is NOT the {} that is served", self.event),
+            Some(true) => write!(f, ", which matches the served {}", self.event),
+            Some(false) => write!(f, ", which does NOT match the served {}", self.event),
             None => Ok(()),
         }
     }
@@ -272,7 +273,7 @@ impl fmt::Display for PlanAccount {
 fn inputs(policy: &Policy, say: impl Fn(usize, &Indicator) -> String) -> String {
     let names: Vec<&str> = match &policy.condition {
         Condition::Expression { expression, .. } if expression.names().is_empty() => {
-            return "what other policies find".to_owned();
+            return "the findings of other policies".to_owned();
         }
         Condition::Expression { expression, .. } => expression.names().iter().map(String::as_str).collect(),
         Condition::Capacity(_) => vec!["arrivals", "work", "completions", "backlog"],
@@ -365,9 +366,9 @@ fn reads(indicator: &Indicator) -> String {
         Statistic::P99 => "99 % quantile",
     };
     let combine = match indicator.combine {
-        Combine::Sum => "together",
-        Combine::Min => "the smallest of them",
-        Combine::Max => "the largest of them",
+        Combine::Sum => "summed over all series",
+        Combine::Min => "minimum over all series",
+        Combine::Max => "maximum over all series",
     };
     let selector = &indicator.selector;
     let source = selector.source.as_ref().map_or(String::new(), |source| format!(" of {source}"));
@@ -390,14 +391,14 @@ fn condition(condition: &Condition) -> String {
         }
         Condition::Inactivity { after_milli_intervals } => {
             let (whole, thousandths) = (after_milli_intervals / 1000, after_milli_intervals % 1000);
-            format!("silent or not rising for {whole}.{thousandths:03} of the learned intervals")
+            format!("silent or not rising for {whole}.{thousandths:03} times the learned interval")
         }
         Condition::Absence { after_milli_intervals } => {
             let (whole, thousandths) = (after_milli_intervals / 1000, after_milli_intervals % 1000);
-            format!("silent for {whole}.{thousandths:03} of the learned intervals")
+            format!("silent for {whole}.{thousandths:03} times the learned interval")
         }
         Condition::Conservation { outflow, stock, tolerance, over } => format!(
-            "adds up with {} flowing out and {} there, within {tolerance}, over {}",
+            "balances with the outflow {} and the stock {}, within {tolerance}, over {}",
             outflow.name,
             stock.name,
             span(*over)
@@ -406,8 +407,8 @@ fn condition(condition: &Condition) -> String {
             let (milli, drain) = (capacity.utilization_milli, span(capacity.drain));
             let (whole, thousandths) = (milli / 1000, milli % 1000);
             format!(
-                "as many slots as the load asks for at {whole}.{thousandths:03} of their time, and a backlog \
-                 gone within {drain}"
+                "enough slots for the load at a utilization of {whole}.{thousandths:03}, and to drain \
+                 the backlog within {drain}"
             )
         }
         Condition::Detection { detection, hold } => {
@@ -424,21 +425,24 @@ fn condition(condition: &Condition) -> String {
 fn detector(detection: &Detection) -> String {
     match detection {
         Detection::Novelty | Detection::Tuned { unusual: Tunable::Novelty, .. } => {
-            "unlike every earlier value, alone or beside the mean of the last 300".to_owned()
+            "unlike every earlier value, on its own or combined with the mean of the last 300".to_owned()
         }
         // Rules 1 and 2 compute the expected value with different methods.
-        Detection::Holt | Detection::Range => "far from what was expected".to_owned(),
+        Detection::Holt | Detection::Range => "far from the expected value".to_owned(),
         Detection::Outlier | Detection::Tuned { unusual: Tunable::Outlier, .. } => {
-            "farther from its level than usual, also at this time of day".to_owned()
+            "unusually far from its normal level, even for this time of day".to_owned()
         }
-        Detection::LevelShift => "a level that has moved".to_owned(),
-        Detection::Frozen => "a level that usually moves stands still".to_owned(),
+        Detection::LevelShift => "its level has shifted".to_owned(),
+        Detection::Frozen => "a value that usually changes is constant".to_owned(),
         Detection::BurnRate { objective, of } => {
-            format!("errors, of all of {}, that use up the budget of {objective} too fast", of.selector.name)
+            format!(
+                "errors, as a fraction of {}, burn the error budget of the objective {objective} too fast",
+                of.selector.name
+            )
         }
         Detection::Limit { limit, within } => format!("reaches {limit} within {}", span(*within)),
         Detection::Stall { backlog } => {
-            format!("nothing is completed while there is {}", backlog.selector.name)
+            format!("nothing completes while {} shows a backlog", backlog.selector.name)
         }
     }
 }
@@ -446,7 +450,7 @@ fn detector(detection: &Detection) -> String {
 fn saw(reading: &Reading) -> String {
     match reading {
         Reading::Fresh(value) => value.to_string(),
-        Reading::Held { value, since } => format!("{value}, which holds since {}", Utc(*since)),
+        Reading::Held { value, since } => format!("{value}, carried forward since {}", Utc(*since)),
         Reading::NoSamples { since: None, .. } => "no samples yet".to_owned(),
         Reading::NoSamples { since: Some(since), learned_interval_ms } => {
             let interval = span(Millis::new(*learned_interval_ms));
@@ -460,26 +464,28 @@ fn found(finding: &Finding, window: WindowIndex) -> String {
     let mut words = finding.to_string();
     words += &format!(", since {}", Utc(finding.since));
     if finding.window != window {
-        words += &format!(", remembered from window {}", finding.window);
+        words += &format!(", carried over from window {}", finding.window);
     }
     words
 }
 
 fn limits(limits: &Limits) -> String {
     match limits {
-        Limits::Slots { min, max, max_step } => format!("{min} to {max} slots, at most {max_step} a plan"),
-        Limits::Switch {} => "a switch has none".to_owned(),
+        Limits::Slots { min, max, max_step } => {
+            format!("{min} to {max} slots, changing by at most {max_step} per plan")
+        }
+        Limits::Switch {} => "none (the target is a switch)".to_owned(),
         Limits::Tasks { most, within } => {
             format!("at most {most} tasks that failed within {}", span(*within))
         }
         Limits::Number { unit, min, max, max_step } => {
-            format!("{min} to {max} {unit}, at most {max_step} a plan")
+            format!("{min} to {max} {unit}, changing by at most {max_step} per plan")
         }
         Limits::Choice { values } => {
             let values: Vec<&str> = values.iter().map(ShortName::as_str).collect();
             format!("one of {}", values.join(", "))
         }
-        Limits::Notice {} => "a notice has none".to_owned(),
+        Limits::Notice {} => "none (the target is a notice)".to_owned(),
     }
 }
 
@@ -499,10 +505,10 @@ fn history(state: &TargetState) -> String {
         let TrackRecord { better, worse, inconclusive, failures_in_a_row, told } = record;
         words += &format!("; plans by {policy}: {better} better, {worse} worse, {inconclusive} inconclusive");
         if *failures_in_a_row > 0 {
-            words += &format!(", the last {failures_in_a_row} judged made it worse");
+            words += &format!(", the last {failures_in_a_row} evaluated plans made things worse");
         }
         if let Some(since) = told {
-            words += &format!(", the last told of what lasted since {}", Utc(*since));
+            words += &format!(", last notified about a symptom that started at {}", Utc(*since));
         }
     }
     for (policy, AdviceRecord { needless, regretted, unknown, .. }) in &state.advice {
@@ -511,7 +517,7 @@ fn history(state: &TargetState) -> String {
         );
     }
     if let Some(failed) = &state.failed {
-        words += &format!("; its newest plan made it worse, and the way back leads to {}", failed.back);
+        words += &format!("; the newest plan made things worse, and its rollback state is {}", failed.back);
     }
     words
 }
@@ -584,7 +590,7 @@ when = { absent = 1.5 }
             PolicyAccount::of(0, &genesis.policies[0], decision, snapshot, &[]).to_string()
         };
         let expected = "policy starved: quiet: no symptom
-  reads      backlog = newest value of waiting, together; done = increase of finished, together; started = increase of begun, together
+  reads      backlog = newest value of waiting, summed over all series; done = increase of finished, summed over all series; started = increase of begun, summed over all series
   when       backlog > 20 && done / started < 0.5 && !found('silent'), for 30 s
   saw        backlog = 37; done = 12; started = 15
   part       backlog > 20 holds: 37 > 20
@@ -594,7 +600,9 @@ when = { absent = 1.5 }
         let missing = Reading::NoSamples { since: None, learned_interval_ms: 0 };
         let account = explained(&Snapshot { readings: vec![exactly(37), exactly(1), missing], ..snapshot });
         assert!(
-            account.contains("quiet: it cannot be told, because this has not had a value yet: done"),
+            account.contains(
+                "quiet: the expression cannot be evaluated, because this part has not had a value yet: done"
+            ),
             "{account}"
         );
         assert!(account.contains("done / started < 0.5 cannot be decided: ? / ? < 0.5"), "{account}");

@@ -33,7 +33,9 @@ pub(super) fn run(gathered: &Gathered, output: Output) -> Result<ExitCode, Failu
     };
     if chosen.is_empty() {
         let evidence = gathered.bundle.digest();
-        return Err(Failure::refused(anyhow::anyhow!("no such plan follows from the evidence {evidence}")));
+        return Err(Failure::refused(anyhow::anyhow!(
+            "replaying the evidence bundle {evidence} does not produce this plan"
+        )));
     }
     if let Some(certified) = &gathered.certified {
         // A policy has one action, so it produces at most one plan per cycle.
@@ -69,7 +71,7 @@ fn compare(replayed: &[u8], certified: &[u8]) -> Result<(), Failure> {
         None => "the plan's bytes are not the canonical encoding".to_owned(),
     };
     Err(Failure::refused(anyhow::anyhow!(told))
-        .next("look at `evidence` first: a plan follows from its own bundle alone"))
+        .next("check the plan's `evidence` field first: a plan can be replayed only from its own bundle"))
 }
 
 /// A plan recomputed from an evidence bundle.
@@ -110,9 +112,9 @@ impl fmt::Display for Replayed {
         writeln!(f, "  digest     {digest}")?;
         writeln!(f, "  evidence   {evidence}")?;
         f.write_str(if *compared {
-            "  the plan has exactly these bytes"
+            "  the certified plan has exactly these bytes"
         } else {
-            "  compared with no plan: give --plan FILE, or compare the digest"
+            "  not compared with a certified plan: pass --plan FILE, or compare the digest yourself"
         })
     }
 }

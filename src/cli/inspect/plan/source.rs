@@ -46,8 +46,8 @@ impl FromStr for PlanName {
                 Ok(Self::Digest(digits.to_owned()))
             }
             None => Err(format!(
-                "a plan is named by at least the first {DIGEST_DIGITS_MIN} hexadecimal digits of its digest, or by its control \
-                 cycle's number of fewer digits"
+                "expected at least the first {DIGEST_DIGITS_MIN} hexadecimal digits of the plan's \
+                 digest, or a control cycle number with fewer digits"
             )),
         }
     }
@@ -56,8 +56,8 @@ impl FromStr for PlanName {
 impl fmt::Display for PlanName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Digest(digits) => write!(f, "with a digest that begins with {digits}"),
-            Self::Cycle(cycle) => write!(f, "of the control cycle {cycle}"),
+            Self::Digest(digits) => write!(f, "with the digest prefix {digits}"),
+            Self::Cycle(cycle) => write!(f, "from control cycle {cycle}"),
         }
     }
 }
@@ -105,7 +105,7 @@ impl Source {
                 fetched = Some(fetch(&self).await?);
                 Ok(ExitCode::Done)
             })?;
-            return Ok(fetched.expect("it was fetched, or the failure was given back"));
+            return Ok(fetched.expect("the fetch succeeded, or its error was returned above"));
         };
         let bytes = read_document(path, MAX_BUNDLE_BYTES)?;
         let bundle = EvidenceBundle::from_bytes(&bytes)
@@ -130,7 +130,7 @@ impl Gathered {
             Failure::failed(anyhow::Error::new(error).context(format!("cannot write {}", path.display())))
         })?;
         output.say(format_args!(
-            "{} bytes with the digest {} in {}",
+            "wrote {} bytes with the digest {} to {}",
             self.bytes.len(),
             self.bundle.digest(),
             path.display()
@@ -141,10 +141,11 @@ impl Gathered {
 
 /// Fetches a plan and its evidence bundle from a replica.
 pub(super) async fn fetch(source: &Source) -> Result<Gathered, Failure> {
-    let name = source
-        .name
-        .clone()
-        .ok_or_else(|| Failure::usage(anyhow::anyhow!("which plan? Name one, or give --bundle FILE")))?;
+    let name = source.name.clone().ok_or_else(|| {
+        Failure::usage(anyhow::anyhow!(
+            "no plan selected: pass a digest prefix, a cycle number or --bundle FILE"
+        ))
+    })?;
     let replica = source.reach.replica(&source.replica)?;
     let url = replica.url();
     let (plans, advice) = (plans::served(&replica).await?, replica.advice().await?);
@@ -153,7 +154,7 @@ pub(super) async fn fetch(source: &Source) -> Result<Gathered, Failure> {
     for envelope in plans.into_iter().chain(advice) {
         let body = envelope.unverified_body();
         let plan: Plan = from_strict_json(body)
-            .map_err(|error| Failure::failed(anyhow::anyhow!("{url} serves no plan: {error}")))?;
+            .map_err(|error| Failure::failed(anyhow::anyhow!("{url} returned an invalid plan: {error}")))?;
         if name.names(plan.seq, Digest::of(body)) {
             meant.push((plan, body.to_vec()));
         }
@@ -164,7 +165,7 @@ pub(super) async fn fetch(source: &Source) -> Result<Gathered, Failure> {
         [one, rest @ ..] if rest.iter().all(|(plan, _)| plan.evidence == one.0.evidence) => one,
         [] => {
             return Err(Failure::failed(anyhow::anyhow!("{url} serves no plan {name}"))
-                .next("`quorate plan list` lists those that it serves"));
+                .next("run `quorate plan list` to see the available plans"));
         }
         [..] => {
             return Err(Failure::failed(anyhow::anyhow!("{url} serves {} plans {name}", meant.len()))
@@ -173,8 +174,9 @@ pub(super) async fn fetch(source: &Source) -> Result<Gathered, Failure> {
     };
     let bytes = replica.bundle(plan.evidence).await?;
     if Digest::of(&bytes) != plan.evidence {
-        let told = anyhow::anyhow!("{url} serves other bytes than those that the plan names as its evidence");
-        return Err(Failure::refused(told).next("ask another replica, and look into this one"));
+        let told =
+            anyhow::anyhow!("{url} returned an evidence bundle that does not match the digest in the plan");
+        return Err(Failure::refused(told).next("query another replica, and investigate this one"));
     }
     let bundle = EvidenceBundle::from_bytes(&bytes).map_err(Failure::refused)?;
     let certified = (meant.len() == 1).then(|| body.clone());

@@ -34,7 +34,10 @@ pub(super) async fn ask_all(client: &HttpClient, replicas: &[String]) -> Result<
     for (nth, url) in replicas.iter().enumerate() {
         let replica = ReplicaClient::new(client.clone(), url);
         asked.spawn(async move { (nth, replica.status().await.map_err(|error| with_causes(&error))) });
-        lines.push(Line { url: url.clone(), said: Err("it answers much later than the others".to_owned()) });
+        lines.push(Line {
+            url: url.clone(),
+            said: Err("timed out: no response long after the other replicas responded".to_owned()),
+        });
     }
     let (began, mut deadline) = (Instant::now(), None);
     loop {

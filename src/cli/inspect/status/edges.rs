@@ -30,7 +30,7 @@ impl fmt::Display for Edges<'_> {
                     "{} -> {}: {}",
                     said.replica,
                     peer.replica,
-                    if peer.connected { "up" } else { "away" }
+                    if peer.connected { "up" } else { "down" }
                 )
             });
             let edges = said.edges.iter().map(|edge| format!("{} -> {}", said.replica, EdgeLine(edge)));
@@ -62,8 +62,8 @@ impl fmt::Display for EdgeLine<'_> {
         }
         write!(f, "; {failures} of {attempts} attempts failed")?;
         if let Some(trouble) = trouble {
-            write!(f, ", the last one because {trouble}")?;
+            write!(f, ", last error: {trouble}")?;
         }
-        next_try_ms.map_or(Ok(()), |next| write!(f, "; next try {}", Utc(next)))
+        next_try_ms.map_or(Ok(()), |next| write!(f, "; next retry at {}", Utc(next)))
     }
 }

@@ -184,9 +184,9 @@ fn write_findings(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
         }
     }
     for ((about, symptom, since), (finding, replicas)) in findings {
-        let by = if finding.policy.is_some() { "found by" } else { "found of" };
+        let by = if finding.policy.is_some() { "found by" } else { "found for" };
         let seen = finding_details(symptom, finding.observed.as_deref(), finding.against.as_deref());
-        let (about, only) = (about.unwrap_or("the loop itself"), only(&replicas, lines));
+        let (about, only) = (about.unwrap_or("the control loop itself"), only(&replicas, lines));
         writeln!(f, "{by} {about}: {symptom} since {}{seen}{only}", Utc(since))?;
     }
     Ok(())
@@ -226,7 +226,7 @@ fn write_conduct(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
                 format!("replica {}: {}", it.replica, it.responses_in_words(conduct.settings.respond))
             }));
             let drill = conduct.drill.as_ref().filter(|record| record.end.is_none());
-            facts.extend(drill.map(|record| format!("a drill runs: {}", record.drill)));
+            facts.extend(drill.map(|record| format!("a drill is running: {}", record.drill)));
         }
         facts.into_iter().for_each(|fact| said_by.entry(fact).or_default().push(&said.replica));
     }
@@ -250,11 +250,7 @@ fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     let all = targets.len();
     if all > MAX_LISTED {
         targets.retain(|(.., mode), (_, replicas)| *mode != Mode::Act || !only(replicas, lines).is_empty());
-        writeln!(
-            f,
-            "targets: {} may act, the same at all replicas; `-o jsonl` lists them",
-            all - targets.len()
-        )?;
+        writeln!(f, "targets: {} in mode act at all replicas; `-o jsonl` lists them", all - targets.len())?;
     }
     let mut targets = Vec::from_iter(targets);
     let mut unlisted: BTreeMap<Mode, usize> = BTreeMap::new();
@@ -266,7 +262,7 @@ fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     for ((name, seq, _), (target, replicas)) in targets {
         let (only, mode) = (only(&replicas, lines), mode_of(target));
         if seq == 0 {
-            writeln!(f, "target {name}: no plan yet, {mode}{only}")?;
+            writeln!(f, "target {name}: {mode}, no plan yet{only}")?;
             continue;
         }
         let digest = target.plan.to_string();
@@ -290,12 +286,16 @@ fn write_policies(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     for (PoliciesStatus { in_force, count, since_ms, signed_by, waiting, .. }, replicas) in told {
         let since = since_ms.map_or_else(String::new, |since| format!(" since {}", Utc(since)));
         let origin = match signed_by.as_slice() {
-            [] => "of the genesis".to_owned(),
+            [] => "from the genesis".to_owned(),
             signers => format!("in force{since}, signed by {}", signers.join(", ")),
         };
         writeln!(f, "policies: {count} ({in_force:?}) {origin}{}", only(&replicas, lines))?;
         for PolicySignatureStatus { operator, policies, until_ms, .. } in waiting {
-            writeln!(f, "  {operator} has signed for others ({policies:?}), until {}", Utc(*until_ms))?;
+            writeln!(
+                f,
+                "  {operator} has signed a pending policy change ({policies:?}), valid until {}",
+                Utc(*until_ms)
+            )?;
         }
     }
     Ok(())
@@ -339,7 +339,7 @@ fn write_sources(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
         writeln!(f, "{stopped}{}", only(replicas, lines))?;
     }
     if let more @ 1.. = unknown.len().saturating_sub(MAX_LISTED) {
-        writeln!(f, "{more} more lines on unknown silence; `-o jsonl` lists them")?;
+        writeln!(f, "{more} more lines about sources whose silence is unknown; `-o jsonl` lists them")?;
     }
     Ok(())
 }
@@ -387,13 +387,14 @@ fn write_agents(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
         if let Some(since) = target.unreadable_since_ms {
             writeln!(
                 f,
-                "target {name}: its agent cannot read it since {}; the agent's log has the error",
+                "target {name}: its agent has been unable to read it since {}; the agent's log has the \
+                 error",
                 Utc(since)
             )?;
         } else if let Some(since) = target.agent_silent_since_ms {
             let problem =
                 target.agent_asked_ms.map_or("no agent has served it", |_| "its agent has been silent");
-            writeln!(f, "target {name}: {problem} since {}; nobody applies its plans", Utc(since))?;
+            writeln!(f, "target {name}: {problem} since {}; its plans are not being applied", Utc(since))?;
         }
         if let Some(times) = target.contested {
             writeln!(
@@ -411,7 +412,8 @@ fn write_agents(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
         if let Some(since) = target.contradicted_since_ms {
             writeln!(
                 f,
-                "target {name}: its series have contradicted its agent since {}; nothing is planned",
+                "target {name}: its telemetry has contradicted its agent's reports since {}; planning \
+                 is paused",
                 Utc(since)
             )?;
         }
@@ -450,7 +452,7 @@ fn write_refused(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     for said in lines.iter().filter_map(|line| line.said.as_ref().ok()) {
         for RefusedStatus { document, stage, reason, count } in &said.refused {
             let (document, plural) = (document.replace('_', " "), if *count == 1 { "" } else { "s" });
-            let where_ = if stage == "api" { "at its API" } else { "once ordered" };
+            let where_ = if stage == "api" { "at its API" } else { "after consensus" };
             writeln!(f, "{} refused {count} {document}{plural} {where_}: {reason}", said.replica)?;
         }
     }
@@ -463,7 +465,7 @@ fn write_summary(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     match said.first() {
         Some(first) => write!(
             f,
-            "{ready} of {} replicas asked are ready; the quorum is {} of {}",
+            "{ready} of {} queried replicas are ready; the quorum is {} of {}",
             lines.len(),
             first.quorum,
             first.replicas

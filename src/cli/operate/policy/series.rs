@@ -273,7 +273,8 @@ fn slow(what: &str, policy: &Policy, known: &Known<'_>) -> Option<String> {
     let (name, seconds) = (&selector.name, apart.as_millis() / 1000);
     match &policy.condition {
         Condition::Threshold { hold, .. } if (Millis::new(1)..apart).contains(hold) => Some(format!(
-            "{what} acts after {seconds} s, whatever `for` says: a second sample must show it, and those of {name} come {seconds} s apart"
+            "{what} acts after {seconds} s, regardless of `for`: it needs a second sample, and samples \
+             of {name} arrive {seconds} s apart"
         )),
         Condition::Detection { detection, .. } if detection.is_of_one_value() => {
             let samples = if matches!(**detection, Detection::LevelShift) {
@@ -283,7 +284,11 @@ fn slow(what: &str, policy: &Policy, known: &Known<'_>) -> Option<String> {
             };
             let minutes = samples.learned_from() * seconds / 60;
             (minutes > 60).then(|| {
-                format!("{what} learns for {} h before it finds anything: samples of {name} come {seconds} s apart", minutes / 60)
+                format!(
+                    "{what} must learn for {} h before it can detect anything: samples of {name} arrive \
+                     {seconds} s apart",
+                    minutes / 60
+                )
             })
         }
         Condition::Threshold { .. }
@@ -302,7 +307,7 @@ fn reason(selector: &Selector, known: &Known<'_>) -> String {
     let Some(first) = named.first() else {
         let near = did_you_mean(&selector.name, keys().map(|key| key.name.as_str()));
         let refused = if near.is_empty() {
-            "; if something posts it, see `quorate status` for points that do not count"
+            "; if a source sends it, see `quorate status` for rejected points"
         } else {
             ""
         };
@@ -312,7 +317,8 @@ fn reason(selector: &Selector, known: &Known<'_>) -> String {
         selector.source.as_ref().filter(|source| named.iter().all(|key| key.source != **source))
     {
         return format!(
-            "{} was reported for {}, but not for {source}; if {source} posts it, see `quorate status` for points that do not count",
+            "{} was reported for {}, but not for {source}; if {source} sends it, see `quorate status` \
+             for rejected points",
             selector.name, first.source
         );
     }
@@ -342,10 +348,10 @@ impl fmt::Display for Report {
         let Self { file, policies, series, instances, templates, notes, warnings } = self;
         write!(f, "{file}: valid policy file; policies: {policies}")?;
         if let Some(series) = series {
-            write!(f, "; the cluster knows {series} series")?;
+            write!(f, "; the cluster has {series} series")?;
         }
         for Instance { name, finds, series } in instances {
-            write!(f, "\n  {name} finds {finds} series")?;
+            write!(f, "\n  {name} matches {finds} series")?;
             series.iter().try_for_each(|series| write!(f, "\n    {series}"))?;
         }
         templates.iter().try_for_each(|template| write!(f, "\n  {template}"))?;

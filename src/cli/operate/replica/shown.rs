@@ -80,8 +80,8 @@ impl fmt::Display for Ranking {
             &["REPLICA", "OWNER", "STANDING", "PATTERNS", "PROVEN", "RESPONSES"],
             replicas.iter().map(row),
         )?;
-        writeln!(f, "epoch {epoch} agrees by {}; {}", protocol.name(), judged(*judged_ms))?;
-        let timer = if threat.level.halves_timer() { "half the timer" } else { "the usual timer" };
+        writeln!(f, "epoch {epoch} uses {}; {}", protocol.name(), judged(*judged_ms))?;
+        let timer = if threat.level.halves_timer() { "half the timeout" } else { "the normal timeout" };
         writeln!(
             f,
             "threat level {}, which recommends {} with {timer}",
@@ -93,12 +93,12 @@ impl fmt::Display for Ranking {
         }
         standby.iter().try_for_each(|root| writeln!(f, "{root}"))?;
         write_reach(f, reach)?;
-        self.links.troubles().iter().try_for_each(|trouble| writeln!(f, "connections now: {trouble}"))?;
+        self.links.troubles().iter().try_for_each(|trouble| writeln!(f, "current connections: {trouble}"))?;
         if let Some(record) = drill.as_ref().filter(|record| record.end.is_none()) {
-            writeln!(f, "a drill runs: {}", record.drill)?;
+            writeln!(f, "drill in progress: {}", record.drill)?;
         }
         for OpenMotion { motion, signed_for, missing } in motions {
-            writeln!(f, "signed for {}, {missing} missing: {motion}", listed(signed_for))?;
+            writeln!(f, "votes from {}, {missing} more needed: {motion}", listed(signed_for))?;
         }
         write!(f, "settings: {settings}")
     }
@@ -106,9 +106,9 @@ impl fmt::Display for Ranking {
 
 fn judged(at: UnixMillis) -> String {
     if at == UnixMillis::ZERO {
-        "conduct was not judged yet".to_owned()
+        "conduct has not been evaluated yet".to_owned()
     } else {
-        format!("conduct was judged at {}", Utc(at))
+        format!("conduct was evaluated at {}", Utc(at))
     }
 }
 
@@ -121,14 +121,14 @@ fn write_reach(f: &mut fmt::Formatter<'_>, reach: &Reach) -> fmt::Result {
             f,
             "{}",
             if is_known {
-                "all replicas hear each other"
+                "all replicas can reach each other"
             } else {
-                "not all replicas have said lately whom they hear"
+                "some replicas have not reported their connectivity recently"
             }
         );
     }
     let names: Vec<String> = reach.replicas().map(|replica| replica.to_string()).collect();
-    let heading: Vec<&str> = ["HEARS"].into_iter().chain(names.iter().map(String::as_str)).collect();
+    let heading: Vec<&str> = ["RECEIVES FROM"].into_iter().chain(names.iter().map(String::as_str)).collect();
     let row = |observer: ReplicaIndex| {
         let cell = |peer| match reach.hears(observer, peer) {
             _ if peer == observer => "",
@@ -192,14 +192,15 @@ impl fmt::Display for ShownCase<'_> {
             let left = Millis::from_secs(quarantine_left_ms.as_millis().div_ceil(60_000) * 60);
             writeln!(
                 f,
-                "  quarantine {quarantines} ends in {}, or in half of that with good votes",
+                "  quarantine {quarantines} ends in {}, or in half that time if the replica votes \
+                 correctly",
                 span_text(left)
             )?;
         }
         write_advice(f, summary)?;
         let observers: Vec<String> = observed.keys().map(ToString::to_string).collect();
         let heading: Vec<&str> =
-            ["COUNTED", "MERGED"].into_iter().chain(observers.iter().map(String::as_str)).collect();
+            ["COUNTER", "MERGED"].into_iter().chain(observers.iter().map(String::as_str)).collect();
         let counters: BTreeSet<_> = observed.values().flat_map(|counts| counts.keys()).collect();
         let row = |counter: &_| {
             let counts = [merged]
@@ -212,7 +213,7 @@ impl fmt::Display for ShownCase<'_> {
         write_reach(f, reach)?;
         write!(
             f,
-            "verified: signed by {}; proofs in it: {}; {}",
+            "verified: signed by {}; proofs included: {}; {}",
             listed(self.signed_by),
             proofs.len(),
             judged(*judged_ms)
@@ -225,11 +226,16 @@ fn write_advice(f: &mut fmt::Formatter<'_>, summary: &ReplicaSummary) -> fmt::Re
     if summary.responses.contains(&Response::QuarantineProposed) {
         writeln!(
             f,
-            "  next: ask its owner first; operators can order `quorate replica quarantine {replica}`"
+            "  next: contact its owner first; operators can then vote with `quorate replica quarantine \
+             {replica}`"
         )?;
     }
     if summary.responses.contains(&Response::RemovalProposed) {
-        writeln!(f, "  next: make the root for the owners to sign, without it or with a new key:")?;
+        writeln!(
+            f,
+            "  next: prepare a new root for the owners to sign that removes this replica or replaces its \
+             key:"
+        )?;
         writeln!(f, "    quorate cluster remove next.toml {replica}")?;
         writeln!(f, "    quorate cluster replace next.toml {replica} --with HOST:PORT=KEY")?;
     }

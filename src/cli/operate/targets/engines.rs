@@ -187,7 +187,7 @@ impl Api {
             // GraphQL can return status 200 with errors and partial data.
             Ok(value) if answer.status.is_success() && value["errors"][0].is_null() => Ok(value),
             Ok(_) | Err(_) => {
-                bail!("{address} answers {}: {}", answer.status, said(&answer, self.secrets.iter()))
+                bail!("{address} returned {}: {}", answer.status, said(&answer, self.secrets.iter()))
             }
         }
     }
@@ -217,7 +217,7 @@ fn endless() -> anyhow::Error {
 /// Deserializes the value at a JSON pointer.
 fn field<T: DeserializeOwned>(value: &Value, pointer: &str) -> anyhow::Result<T> {
     let found = value.pointer(pointer).and_then(|found| T::deserialize(found).ok());
-    found.with_context(|| format!("the answer is not this engine's: it has no usable {pointer:?}"))
+    found.with_context(|| format!("unexpected response for this engine: {pointer:?} is missing or invalid"))
 }
 
 /// Extracts each pool's labels and slot count at the given JSON pointers. Engines use -1 or null for an

@@ -183,7 +183,7 @@ impl AirflowArguments {
         let tasks = || self.airflow_failed_tasks.map(AirflowTarget::FailedTasks);
         let target = pool.or_else(dag).or_else(tasks).ok_or_else(|| {
             usage(
-                "which part of Airflow is the target? give --airflow-pool, --airflow-dag or \
+                "no Airflow target was selected; give --airflow-pool, --airflow-dag or \
                  --airflow-failed-tasks",
             )
         })?;
@@ -234,8 +234,9 @@ impl PoolArguments {
 fn unusable(error: AirflowSettingsError) -> Failure {
     match &error {
         AirflowSettingsError::Address(_) | AirflowSettingsError::Name(_) => Failure::usage(error),
-        AirflowSettingsError::InClear(_) => Failure::usage(error)
-            .next("use https://, or --airflow-allow-http if the network between is trusted"),
+        AirflowSettingsError::InClear(_) => {
+            Failure::usage(error).next("use https://, or pass --airflow-allow-http if you trust the network")
+        }
         AirflowSettingsError::Secret(_) => Failure::configuration(error),
     }
 }
@@ -251,7 +252,7 @@ pub(super) fn reachable(checked: Result<(), ActuatorError>) -> Result<(), Failur
         Err(error) => {
             let error = with_causes(&error);
             tracing::warn!(
-                target: LOG_TARGET, "{error}; the agent starts all the same and tries again with each plan"
+                target: LOG_TARGET, "{error}; the agent starts anyway and retries with each plan"
             );
             Ok(())
         }
@@ -311,7 +312,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_an_engine_needs_and_is_not_there_is_told_at_the_start() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let missing = folder.path().join("missing").display().to_string();
         let target = TargetId::new("airflow/extract_pool").expect("a valid name");
         let rows = [

@@ -21,13 +21,15 @@ Examples:
   quorate agent clear --root root.json --target extract_pool --state-dir state \\
       --contradiction 9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08
 
-An agent stops with code 4 when a quorum has signed two things under one number: more replicas have signed falsely \
-than the committee bears. It keeps both documents in its state folder. Before you clear that: show them to the \
-owners, find the replicas whose signatures stand under both, and compare the target with what both say.
+An agent exits with code 4 when a quorum has signed two different documents with the same number (a contradiction). \
+This means that more replicas are faulty than the committee tolerates. The agent saves both documents in its state \
+directory. Before you clear the contradiction, show them to the owners, identify the replicas that signed both, and \
+compare the target's state with each document.
 
-The agent's marks stay, so it goes on only with a head or a plan past the number of the contradiction.
+The agent keeps its high-water marks, so it continues only with a head or plan that has a higher number than the \
+conflicting documents.
 
-Exit codes: 0 cleared, 1 failed, 2 usage, 4 refused: there is no such contradiction.";
+Exit codes: 0 cleared, 1 failed, 2 usage error, 4 refused because there is no such contradiction.";
 
 /// Unblock an agent that stopped because a quorum signed conflicting documents
 #[derive(Debug, clap::Args)]
@@ -57,11 +59,11 @@ pub(super) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Fai
     let check = |kept: Option<&Equivocation>| {
         let found = match kept.map(Equivocation::digest) {
             Some(kept) if kept == *contradiction => return Ok(()),
-            Some(kept) => format!("it stopped over {kept}"),
+            Some(kept) => format!("it stopped because of {kept}"),
             None => "it has not stopped".to_owned(),
         };
         Err(Failure::refused(anyhow::anyhow!(
-            "the agent in {} has not stopped over contradiction {contradiction}: {found}",
+            "the agent in {} has not stopped because of contradiction {contradiction}: {found}",
             state_dir.display()
         )))
     };
@@ -96,11 +98,13 @@ impl fmt::Display for Cleared {
 pub(super) fn state_failure(error: StateFileError) -> Failure {
     match &error {
         StateFileError::Damaged(_) | StateFileError::Unusable { .. } => Failure::refused(error).next(
-            "restore the folder from a backup, or compare the target with the newest head yourself \
-             before you begin with an empty folder",
+            "restore the state directory from a backup, or manually compare the target with the newest \
+             head before you start with an empty directory",
         ),
-        StateFileError::OtherAgent { .. } => Failure::usage(error)
-            .next("each agent needs a folder of its own, and --target goes only with that of one target"),
+        StateFileError::OtherAgent { .. } => Failure::usage(error).next(
+            "give each agent its own state directory, and use --target only with the directory of a \
+                 single-target agent",
+        ),
         StateFileError::Taken(_)
         | StateFileError::Folder { .. }
         | StateFileError::Roots { .. }
@@ -122,14 +126,17 @@ mod tests {
 
     #[test]
     fn only_the_contradiction_that_is_named_is_cleared() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let (root, state_dir) = (folder.path().join("root.json"), folder.path().join("state"));
-        std::fs::write(&root, verified_root().envelope().to_json()).expect("the folder is writable");
+        std::fs::write(&root, verified_root().envelope().to_json()).expect("the directory is writable");
         let proof = Equivocation {
             kept: certified_head(&head(7, Mode::Act)).envelope().clone(),
             other: certified_head(&head(7, Mode::Hold)).envelope().clone(),
         };
-        let open = || StateFile::open(&state_dir, &verified_root(), &target()).expect("it is ours");
+        let open = || {
+            StateFile::open(&state_dir, &verified_root(), &target())
+                .expect("the state file belongs to this agent")
+        };
         let code = |contradiction| {
             let (root, state_dir) = (root.clone(), state_dir.clone());
             match run(
@@ -145,13 +152,13 @@ mod tests {
             let (file, mut state) = open();
             state.raise_head(&certified_head(&head(7, Mode::Act)));
             state.stop(proof.clone());
-            file.save(&state).expect("the folder is writable");
+            file.save(&state).expect("the directory is writable");
         }
         assert_eq!(code(Digest::ZERO), ExitCode::Refused);
         assert_eq!(open().1.equivocation(), Some(&proof));
         assert_eq!(code(proof.digest()), ExitCode::Done);
         let state = open().1;
         assert_eq!(state.equivocation(), None);
-        assert_eq!(state.head().map(|mark| mark.number.number()), Some(7), "the marks stay");
+        assert_eq!(state.head().map(|mark| mark.number.number()), Some(7), "the high-water marks are kept");
     }
 }

@@ -25,15 +25,16 @@ Examples:
   export QUORATE_ROOT=root.json
   export QUORATE_REPLICAS=https://10.0.0.1:8100,https://10.0.0.2:8100,https://10.0.0.3:8100
   quorate agent enroll --target pool --agent-key agent.key.pub --operator-key operator.key
-      add --replaces KEYID to put it in the place of another
+      add --replaces KEYID to replace a key that is already bound
   quorate agent enroll --target 'airflow/*' --agent-key agent.key.pub --operator-key operator.key
-      all that match now; those that have the key are skipped, so it is safe to repeat
+      all targets that currently match; safe to repeat, as those with the key are skipped
   quorate agent enroll --target pool --unbind KEYID --operator-key operator.key
 
-Receipts count only from keys that are bound to their target, at most eight at a time. `quorate status -o jsonl` \
-shows the identifiers of the bound keys.
+Replicas accept a receipt only from a key that is bound to its target. A target can have up to eight keys. \
+`quorate status -o jsonl` shows the IDs of the bound keys.
 
-Exit codes: 0 committed, 1 nobody took it or it was not committed in time, 4 the key or the request is refused.";
+Exit codes: 0 committed, 1 no replica accepted the request or it was not committed in time, 4 the key or the \
+request was refused.";
 
 /// The number of maximum-length target names that fit into one request document.
 const TARGETS_PER_REQUEST: usize = 480;
@@ -92,7 +93,7 @@ pub(super) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode
         keys.requests(&targets, bound, rules).map_err(Failure::refused)?
     };
     if requests.is_empty() {
-        output.say("nothing to do: these targets already have the keys that you ask for")?;
+        output.say("nothing to do: these targets already have the requested keys")?;
     }
     for request in requests {
         session.order(request).await?;
@@ -165,7 +166,7 @@ fn public_key(text: &str) -> Result<Digest, Failure> {
     }
     let path = PathBuf::from(text);
     if looks_secret(&path) {
-        let error = anyhow::anyhow!("only its owner can read {text}, as if it were a secret key");
+        let error = anyhow::anyhow!("{text} is readable only by its owner, so it looks like a secret key");
         return Err(Failure::refused(error).next("give the public key, the file that ends in .pub"));
     }
     let key = read_public_key(&path).map_err(Failure::failed)?;

@@ -11,7 +11,7 @@ const EXAMPLES: &str = "\
 Examples:
   quorate agent keygen --out agent.key
 
-Writes the secret key to FILE, which only you can read, and the public key to FILE.pub. The public key alone goes to \
+Writes the secret key to FILE, which only you can read, and the public key to FILE.pub. Send only the public key to \
 the operators of the target's owner, who bind it to the target with `quorate agent enroll`.";
 
 /// Generate a new key for an agent
@@ -39,10 +39,10 @@ mod tests {
 
     #[test]
     fn a_made_key_reads_back_and_a_second_one_never_takes_its_place() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let out = folder.path().join("agent.key");
         let arguments = Arguments { out: out.clone() };
-        run(&arguments, Output::new(Format::Jsonl)).expect("the folder is writable");
+        run(&arguments, Output::new(Format::Jsonl)).expect("the directory is writable");
         let secret = read_secret_key(&out).expect("it was written");
         let public = read_public_key(&folder.path().join("agent.key.pub")).expect("it was written");
         assert_eq!(secret.public(), public);

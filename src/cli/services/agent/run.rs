@@ -40,7 +40,7 @@ const EXAMPLES: &str = "\
 Examples:
   quorate config example --agent > agent.toml
   quorate agent run --config agent.toml
-      any number of targets; or one, by flags:
+      serve any number of targets; to serve a single target, use flags instead:
   export QUORATE_ROOT=root.json
   export QUORATE_REPLICAS=https://10.0.0.1:8100,https://10.0.0.2:8100,https://10.0.0.3:8100
   quorate agent run --target extract_pool --key agent.key --state-dir state \\
@@ -50,15 +50,15 @@ Examples:
   quorate agent run ... --actuator http --http-file engine.toml
   quorate agent run ... --actuator worker-pool --slots 3 --otlp http://127.0.0.1:4318
 
-An exec command is called with one more argument: `read` writes the target's state to standard output, such as \
-{\"kind\":\"slots\",\"slots\":3}; `apply` and `rollback` get the plan's bytes on standard input and give the target \
-its `desired` or `rollback` state. Exit code 0 is success. The agent then reads the target.
+An exec command is called with one extra argument. `read` must write the target's state to standard output, such as \
+{\"kind\":\"slots\",\"slots\":3}. `apply` and `rollback` receive the plan on standard input and must set the target to \
+the plan's `desired` or `rollback` state. Exit code 0 means success. The agent then reads the target again.
 
-The agent acts only on what a quorum of the root's replicas has signed, and only after more replicas have answered \
-than may be faulty. It keeps what it has done in the state folder: never delete that.
+The agent acts only on plans signed by a quorum of the root's replicas, and only after f+1 replicas have responded, \
+where f is the number that may be faulty. It records its actions in the state directory. Never delete that directory.
 
-Exit codes: 0 asked to end, 1 failed, 2 usage, 4 the root, the key or a certificate is refused, 78 the agent's file, \
-a file that describes an engine, or a secret for it cannot be used.";
+Exit codes: 0 shut down on request, 1 failed, 2 usage error, 4 the root, the key or a certificate was refused, \
+78 the agent's configuration file, an engine's file or an engine's secret is unusable.";
 
 /// The flags and flag groups that configure a single target, and so conflict with `--config`.
 const ONE_TARGET_FLAGS: [&str; 8] = [
@@ -255,8 +255,8 @@ async fn serve(
 fn failure(error: AgentError) -> Failure {
     match error {
         AgentError::Equivocation { .. } => Failure::refused(error).next(
-            "show both documents to the owners: more replicas have signed falsely than the committee bears; \
-             `quorate agent clear --help` says how to go on",
+            "more replicas have signed conflicting documents than the committee tolerates; show both \
+             documents to the owners, and see `quorate agent clear --help` for how to continue",
         ),
         AgentError::State(error) => state_failure(error),
         AgentError::Envelopes { .. } => Failure::failed(error),

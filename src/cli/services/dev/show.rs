@@ -146,7 +146,7 @@ impl Screen {
         {
             line.push(b'\n');
             if let Err(error) = self.events.write_all(&line) {
-                tracing::warn!(target: LOG_TARGET, %error, "an event was not kept");
+                tracing::warn!(target: LOG_TARGET, %error, "cannot write an event to events.jsonl");
             }
         }
     }
@@ -168,8 +168,8 @@ fn ready_text(info: &ReadyInfo) -> String {
   replicas  {replicas}
   root      {}
   logs      {}
-Look at it from another terminal: {export}quorate status, quorate plan list
-Ctrl-C ends everything in order, twice at once; the same command resumes",
+Inspect it from another terminal: {export}quorate status, quorate plan list
+Ctrl-C shuts down gracefully (twice: immediately); the same command resumes",
         info.otlp,
         info.root.display(),
         info.logs.display()

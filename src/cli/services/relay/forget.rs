@@ -37,7 +37,7 @@ pub(super) async fn run(
         }
     }
     if !errors.is_empty() {
-        let error = anyhow::anyhow!("some replicas did not take the request: {}", errors.join("; "));
+        let error = anyhow::anyhow!("some replicas did not accept the request: {}", errors.join("; "));
         return Err(Failure::failed(error).next(
             "check that they run this version and accept the relay's token, then run the command again",
         ));

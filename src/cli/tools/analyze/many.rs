@@ -40,7 +40,7 @@ pub(super) fn run(
 ) -> Result<ExitCode, Failure> {
     let jobs = jobs(&arguments.input, out).map_err(Failure::failed)?;
     fs::create_dir_all(out)
-        .with_context(|| format!("cannot make the folder {}", out.display()))
+        .with_context(|| format!("cannot create the directory {}", out.display()))
         .map_err(Failure::failed)?;
     let cores = || thread::available_parallelism().map_or(1, NonZero::get);
     let threads = arguments.threads.map_or_else(cores, usize::from).min(jobs.len());
@@ -85,7 +85,7 @@ fn score_one(arguments: &Arguments, detector: Detector, job: &Job) -> anyhow::Re
 
 /// Returns a job for each `.csv` or `.csv.gz` file in the directory, sorted by name.
 fn jobs(folder: &Path, out: &Path) -> anyhow::Result<Vec<Job>> {
-    let cannot = || format!("cannot read the folder {}", folder.display());
+    let cannot = || format!("cannot read the directory {}", folder.display());
     let mut jobs: BTreeMap<PathBuf, Job> = BTreeMap::new();
     for entry in fs::read_dir(folder).with_context(cannot)? {
         let input = entry.with_context(cannot)?.path();
@@ -97,10 +97,12 @@ fn jobs(folder: &Path, out: &Path) -> anyhow::Result<Vec<Job>> {
         };
         let job = Job { out: out.join(name), input };
         if job.out.exists() && fs::canonicalize(&job.out).ok() == fs::canonicalize(&job.input).ok() {
-            anyhow::bail!("--in and --out are one folder: results would take the place of the recordings");
+            anyhow::bail!(
+                "--in and --out are the same directory: the results would overwrite the recordings"
+            );
         }
         if let Some(other) = jobs.insert(job.out.clone(), job) {
-            anyhow::bail!("{} is there both packed and unpacked; keep one", other.input.display());
+            anyhow::bail!("{} exists both compressed and uncompressed; keep only one", other.input.display());
         }
     }
     anyhow::ensure!(!jobs.is_empty(), "{} has no .csv or .csv.gz file", folder.display());

@@ -38,7 +38,9 @@ pub(super) fn read(bytes: &[u8], mut each: impl FnMut(&str, Option<Sample>)) -> 
         }
         let value = row.number(column)?.map(|number| {
             let value = number.parse().ok().and_then(|value: f64| Quantity::from_f64(value).ok());
-            value.ok_or_else(|| row.refuse(Some(column), format!("{number} is more than 1e29 either way")))
+            value.ok_or_else(|| {
+                row.refuse(Some(column), format!("{number} is outside the range -1e29 to 1e29"))
+            })
         });
         let sample = value.transpose()?.map(|value| Sample { at: newest, value });
         counted.rows += 1;
@@ -48,12 +50,13 @@ pub(super) fn read(bytes: &[u8], mut each: impl FnMut(&str, Option<Sample>)) -> 
     let wrong = |line, why| Err(TableError { line, column: None, why });
     let Counted { rows, empty, older } = counted;
     if rows == empty {
-        let why = "there are no samples below it; at least one row with a value must follow the header";
+        let why = "there are no samples; at least one row with a value must follow the header";
         return wrong(table.header_line(), why.to_owned());
     }
     if older * 2 > rows {
         let why = format!(
-            "{older} of {rows} rows are older than this one and stand below it; sort the file by time, or correct this time"
+            "{older} of {rows} rows are older than this one but come after it; sort the file by time, \
+             or correct this timestamp"
         );
         return wrong(newest_line, why);
     }
@@ -107,7 +110,8 @@ mod tests {
         };
         assert_eq!(values("Time,\"{job=\"\"a\"\"}\"\n1700000000000,5\n"), Ok(vec!["5".to_owned()]));
         assert_eq!(values("Date,Time,load\n2024-04-13,08:00,5\n"), Ok(vec!["5".to_owned()]));
-        let refused = values("time,cpu,memory\n1,2,3\n").expect_err("it may be either").to_string();
+        let refused =
+            values("time,cpu,memory\n1,2,3\n").expect_err("the value column is ambiguous").to_string();
         assert!(refused.contains("line 1: the columns are time, cpu, memory; name the one"), "{refused}");
     }
 
@@ -116,7 +120,7 @@ mod tests {
         let rows = [
             ("timestamp,value", "line 1: there are no samples"),
             ("timestamp,value\n1,\n", "line 1: there are no samples"),
-            ("timestamp,value\n1,1e30\n", "line 2, column value: 1e30 is more than 1e29"),
+            ("timestamp,value\n1,1e30\n", "line 2, column value: 1e30 is outside the range"),
             ("timestamp,value\n3,1\n2,1\n1,1\n", "line 2: 2 of 3 rows are older"),
             ("timestamp,value\n1,1\n99,1\n2,1\n3,1\n4,1\n", "line 3: 3 of 5 rows are older"),
         ];

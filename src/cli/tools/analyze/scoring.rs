@@ -22,22 +22,24 @@ use quorate_types::{Quantity, Sensitivity, Utc};
 const EXAMPLES: &str = "\
 Examples:
   quorate analyze --in latency.csv --out found.csv
-      where the series is unlike everything that it was before
+      find where the series differs from all of its earlier behaviour
   quorate analyze --in disk.csv --out found.csv --detector limit --limit 500e9
-      when a disk of 500 GB is full within four hours
+      find when a 500 GB disk is predicted to fill within four hours
   quorate analyze --in errors.csv --out found.csv --detector burn-rate --objective 0.999
-      when shares of errors burn the budget of that objective too fast
+      find when the error ratio burns the objective's error budget too fast
   quorate analyze --in latency.csv --suggest
-      what each detector would have found, at each sensitivity
+      show what each detector would have found, at each sensitivity
   quorate analyze --in recordings --out scores
-      every .csv of a folder, on all cores
+      score every .csv file in a directory, on all cores
 
-A recording is a table as spreadsheets and dashboards save it, .gz or not, with the columns `timestamp` and `value` \
-and a sample a row, oldest first. A timestamp is a date such as 2026-12-01 14:30:00, in UTC unless it says \
-otherwise, or the seconds or milliseconds since 1970. The result has the header `timestamp,anomaly_score,finding` \
-and a row for each row: a score from 0 to 1, and from 0.5 on what was seen, against what, and since when. `-` stands \
-for standard input or output. What each detector does: docs/detectors.md.
-Exit codes: 0 done, whatever was found; 1 the recording is wrong or a file cannot be read or written; 2 usage.";
+A recording is a CSV file, optionally gzipped, as exported by spreadsheets and dashboards. It has the columns \
+`timestamp` and `value`, and one sample per row, oldest first. A timestamp is a date such as 2026-12-01 14:30:00 (UTC \
+unless it has an offset), or seconds or milliseconds since 1970. The result has the header \
+`timestamp,anomaly_score,finding` and one row per input row, with a score from 0 to 1. At 0.5 and above, the finding \
+gives the observation, its baseline and its start time. `-` means standard input or output. docs/detectors.md \
+describes the detectors.
+Exit codes: 0 success, with or without findings; 1 the recording is invalid or a file cannot be read or written; \
+2 usage error.";
 
 /// Run a detector over a recorded series
 #[derive(Clone, Debug, clap::Args)]
@@ -70,8 +72,7 @@ pub struct Arguments {
 }
 
 fn quantity(text: &str) -> Result<Quantity, String> {
-    let number: f64 =
-        text.parse().map_err(|_| "a value is a decimal number such as 0.5 or 2e9".to_owned())?;
+    let number: f64 = text.parse().map_err(|_| "expected a decimal number such as 0.5 or 2e9".to_owned())?;
     Quantity::from_f64(number).map_err(|error| error.to_string())
 }
 
@@ -96,16 +97,18 @@ impl fmt::Display for Done {
         if (rows - empty) as u64 <= *learned_from {
             write!(
                 f,
-                "\n  too short: it finds nothing in the first {learned_from} samples, from which it learns"
+                "\n  too short: the detector trains on the first {learned_from} samples and reports no \
+                 findings in them"
             )?;
         }
         if *empty > 0 {
-            write!(f, "\n  rows without a value, left out: {empty}")?;
+            write!(f, "\n  rows skipped because they have no value: {empty}")?;
         }
         if *older > 0 {
             write!(
                 f,
-                "\n  rows that are older than one above them, and count at its time: {older}; sort the file by time"
+                "\n  out-of-order rows, scored at the newest preceding timestamp: {older}; sort the \
+                 file by time"
             )?;
         }
         Ok(())
@@ -120,7 +123,7 @@ pub(super) fn score(
 ) -> anyhow::Result<(Vec<u8>, Done)> {
     let bytes = table_file::read(input)?;
     let (mut table, mut findings) = (csv::Writer::from_writer(Vec::new()), 0);
-    let mut write = |row: [&str; 3]| table.write_record(row).expect("memory takes it");
+    let mut write = |row: [&str; 3]| table.write_record(row).expect("writing to memory cannot fail");
     write(["timestamp", "anomaly_score", "finding"]);
     let counted = recorded::read(&bytes, |written, sample| {
         let verdict = sample.map_or(Verdict::QUIET, |sample| detector.look(sample));
@@ -138,7 +141,7 @@ pub(super) fn score(
         older: counted.older,
         learned_from: arguments.detector.learned_from(),
     };
-    Ok((table.into_inner().expect("memory takes it"), done))
+    Ok((table.into_inner().expect("writing to memory cannot fail"), done))
 }
 
 pub(super) fn detector(arguments: &Arguments) -> Result<Detector, Failure> {

@@ -60,13 +60,13 @@ fn what_is_wrong_is_said_at_its_byte() {
         ("backlog > 1 &&& done > 1", 14, "Syntax error"),
         ("backlog > 'a'", 10, "text is allowed only in found"),
         ("backlog > 1 && found(silent)", 15, "found takes the name of one policy, in quotes"),
-        ("backlog > 1 && fuond('x')", 15, "there is no fuond; did you mean found?"),
+        ("backlog > 1 && fuond('x')", 15, "there is no function fuond; did you mean found?"),
         ("backlog % 2 == 1", 8, ", and nothing else"),
         ("backlog in [1, 2]", 8, ", and nothing else"),
         ("[1, 2].exists(x, x > backlog)", 13, ", and nothing else"),
         ("abs(1, 2) > backlog", 0, "abs takes one number"),
         ("min(backlog) > 1", 0, "among two numbers or more"),
-        ("backlog > 1 && true", 15, "leave them out"),
+        ("backlog > 1 && true", 15, "remove them"),
         ("backlog > 0.1234567891", 10, "at most 9 decimal places"),
         ("backlog > 1 \u{2227} done > 1", 12, "ASCII"),
         (&deep, 16, "nest at most 16 deep"),
@@ -103,7 +103,7 @@ fn no_text_is_too_deep_for_the_parser() {
     ];
     for text in rows {
         if let Err(fault) = read(&text) {
-            assert!(!fault.why.contains("gave up"), "{text}");
+            assert!(!fault.why.contains("panicked"), "{text}");
         }
     }
 }

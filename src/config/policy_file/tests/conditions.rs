@@ -37,7 +37,9 @@ found('silent')
 fn an_expression_has_its_series_by_name_and_one_over_findings_stands_on_the_first_that_it_asks() {
     let file = PolicyFile::parse("starved.toml", STARVED).expect("it is valid");
     let [silent, starved, both] = file.policies() else { panic!("three policies") };
-    let Condition::Expression { expression, others, hold } = &starved.condition else { panic!("it is one") };
+    let Condition::Expression { expression, others, hold } = &starved.condition else {
+        panic!("the condition is an expression")
+    };
     assert_eq!(expression.text(), "backlog > 20 && !found('silent')");
     assert_eq!(
         (expression.names(), others.len(), *hold),
@@ -46,7 +48,7 @@ fn an_expression_has_its_series_by_name_and_one_over_findings_stands_on_the_firs
     let indicator = &starved.indicator;
     assert_eq!((indicator.selector.name.as_str(), indicator.combine), ("waiting", Combine::Max));
     assert_eq!(both.indicator, silent.indicator);
-    let controls = starved.action.as_ref().expect("it acts").controls;
+    let controls = starved.action.as_ref().expect("the policy has an action").controls;
     let fallback = Fallback { change: Change::SetSlots(4), after: Millis::from_secs(300) };
     assert_eq!(controls.fallback, Some(fallback));
     assert_eq!(file.parameters().changing_milli, 250);
@@ -72,29 +74,29 @@ fn what_is_wrong_with_an_expression_is_said_at_its_place_in_the_file() {
             "does not read spare",
         ),
         ("backlog = {", "back-log = {", (22, 1), "letters, digits and `_`"),
-        ("for = \"30s\"", "until = 3", (18, 17), "`expr` goes with `for` and nothing else"),
+        ("for = \"30s\"", "until = 3", (18, 17), "`expr` can only be combined with `for`"),
         (
             "name = \"starved\"\n",
             "name = \"starved\"\nstatistic = \"last\"\n",
             (16, 1),
-            "no `series`, `statistic`",
+            "remove `series`, `statistic`",
         ),
         (
             "{ absent = 1.5 }",
             "{ absent = 1.5 }\ninputs = { a = { name = \"a\", statistic = \"last\" } }",
             (15, 12),
-            "named for an expression",
+            "only be used with an expression",
         ),
-        ("0.25", "0", (2, 20), "`changing_at_once` is a share from 0.001 to 1"),
-        ("set_slots = 4", "set_slots = 1", (19, 84), "may have 2 to 12"),
-        ("set_slots = 4", "pause = true", (19, 84), "the target is a pool: `set_slots`"),
-        ("set_slots = 4, ", "", (19, 84), "a fallback is one of"),
+        ("0.25", "0", (2, 20), "`changing_at_once` must be a fraction from 0.001 to 1"),
+        ("set_slots = 4", "set_slots = 1", (19, 84), "the target's limits, 2 to 12"),
+        ("set_slots = 4", "pause = true", (19, 84), "the target is a pool: use `set_slots`"),
+        ("set_slots = 4, ", "", (19, 84), "a fallback needs exactly one of"),
         ("after = \"5m\"", "after = \"0s\"", (19, 109), "`after` must be more than 0"),
         (
             "risk = \"low\", fallback",
             "risk = \"low\", changing_at_once = 1.5, fallback",
             (19, 92),
-            "a share from",
+            "a fraction from",
         ),
     ];
     let mut wrong = Vec::new();

@@ -80,7 +80,8 @@ fn a_fleet_comes_back_from_its_text_and_its_bytes_and_only_under_rules_2() {
         for (place, policy) in genesis.policies.iter().enumerate() {
             assert_eq!(genesis.policy_place(&policy.name), Some(place));
         }
-        let refused = Genesis { rules: Rules::One, ..genesis }.check().expect_err("they know none of it");
+        let refused =
+            Genesis { rules: Rules::One, ..genesis }.check().expect_err("rules 1 do not support fleets");
         assert!(refused.to_string().contains("rules 1"), "{refused}");
     }
 }
@@ -93,9 +94,13 @@ fn what_is_wrong_is_told_with_names_and_counts() {
             "initial - 1",
             "f:9:3: 3 of the table's 4 targets (pool/a, pool/c, pool/small): min <= initial",
         ),
-        ("4 * initial", "90 / (initial - 2)", "(pool/a, pool/small): the rule for `max` gives no number"),
-        ("4 * initial", "4 * inital", "a rule computes a number from `initial`"),
-        ("4 * initial", "initial > 4", "a rule computes a number from `initial`"),
+        (
+            "4 * initial",
+            "90 / (initial - 2)",
+            "(pool/a, pool/small): the formula for `max` does not evaluate to a number",
+        ),
+        ("4 * initial", "4 * inital", "a formula must compute a number from `initial`"),
+        ("4 * initial", "initial > 4", "a formula must compute a number from `initial`"),
         ("mode = \"shadow\"", "mod = \"shadow\"", "did you mean mode?"),
         ("pool = \"a\", ", "", "the row lacks `pool`"),
         (", initial = 2", "", "(pool/a): missing field `initial`"),
@@ -141,11 +146,11 @@ fn what_is_doubtful_is_told_with_names_and_counts() {
     let with = |right, wrong| dags(10) + &EXAMPLE.replace(right, wrong);
     let rows = [
         (dags(19) + EXAMPLE, ""),
-        (dags(20) + EXAMPLE, "would cover 20 targets where it covers 10; new are airflow/dag/d10, "),
+        (dags(20) + EXAMPLE, "would cover 20 targets, up from 10; new targets: airflow/dag/d10, "),
         (EXAMPLE.to_owned(), "no instances and does nothing: the file has no targets"),
         (with("dag/*", "dags/*"), "airflow/dags/* matches none of the 10 targets (airflow/dag/d0, "),
-        (with("*\" }", "*\", except = ['*'] }"), "all 10 targets that it matches are excepted"),
-        (with("*\" }", "*\", except = ['d1', '*/d2'] }"), "not among its targets: d1;"),
+        (with("*\" }", "*\", except = ['*'] }"), "`except` excludes all 10 targets that it matches"),
+        (with("*\" }", "*\", except = ['d1', '*/d2'] }"), "match none of its targets: d1;"),
         (
             with("{target.dag_id}", "{dag_id}"),
             "all 10 instances of policy keeps-failing read the same series",

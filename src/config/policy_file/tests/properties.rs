@@ -69,7 +69,7 @@ fn any_action() -> impl Strategy<Value = Action> {
         Just(Change::Pause),
         Just(Change::Resume),
         Just(Change::Retry),
-        Just(Change::Choose(ShortName::new("v11").expect("it is one"))),
+        Just(Change::Choose(ShortName::new("v11").expect("a valid name"))),
         Just(Change::Notify),
     ];
     let risk = prop_oneof![Just(Risk::Low), Just(Risk::Medium), Just(Risk::High)];
@@ -293,7 +293,7 @@ proptest! {
         let text = policy_text(&genesis);
         let read = PolicyFile::parse("written.toml", &text);
         let read = read.map_err(|error| TestCaseError::fail(format!("{error}\n{text}")))?;
-        prop_assert_eq!(read.genesis(&Completion::default()).expect("the keys stand in the text"), genesis);
+        prop_assert_eq!(read.genesis(&Completion::default()).expect("the text contains the agent keys"), genesis);
     }
 
     #[test]

@@ -47,7 +47,8 @@ fn hear(cluster: &mut Cluster, from: u16, message: Message) {
 /// Verifies the evidence that replica 0 emitted, and returns the offender and kind of each item.
 fn proven(cluster: &Cluster) -> Vec<(u16, EvidenceKind)> {
     let verified = cluster.evidence.iter().map(|(_, evidence)| {
-        let verified = VerifiedEvidence::verify(evidence.clone(), &committee(4)).expect("it is evidence");
+        let verified =
+            VerifiedEvidence::verify(evidence.clone(), &committee(4)).expect("the evidence verifies");
         (verified.offender().place(), verified.kind())
     });
     verified.collect()
@@ -153,10 +154,14 @@ fn one_replicas_offences_are_told_a_few_times() {
 fn honest_replicas_that_restart_and_say_everything_again_give_no_evidence() {
     let mut cluster = Cluster::new(4);
     for number in 0..4 {
-        cluster.give(number, Input::Submit(command(&number.to_string()))).expect("room");
+        cluster
+            .give(number, Input::Submit(command(&number.to_string())))
+            .expect("the command queue has capacity");
         cluster.settle();
         cluster.cut = vec![number];
-        cluster.give((number + 1) % 4, Input::Submit(command("more"))).expect("room");
+        cluster
+            .give((number + 1) % 4, Input::Submit(command("more")))
+            .expect("the command queue has capacity");
         cluster.settle();
         let waits = |peer: &u16| cluster.cores[usize::from(*peer)].next_timeout().is_some();
         if (0..4).filter(|peer| *peer != number).any(|peer| waits(&peer)) {
@@ -167,13 +172,16 @@ fn honest_replicas_that_restart_and_say_everything_again_give_no_evidence() {
         cluster.cut = Vec::new();
         for peer in (0..4).filter(|peer| *peer != number) {
             let connected = Input::PeerConnected(ReplicaIndex::new(number));
-            cluster.give(peer, connected).expect("it is not bad input");
+            cluster.give(peer, connected).expect("the input is accepted");
             let connected = Input::PeerConnected(ReplicaIndex::new(peer));
-            cluster.give(number, connected).expect("it is not bad input");
+            cluster.give(number, connected).expect("the input is accepted");
         }
         cluster.settle();
     }
-    assert!(cluster.commits.iter().all(|commits| commits.len() > 4), "they agreed on something");
+    assert!(
+        cluster.commits.iter().all(|commits| commits.len() > 4),
+        "every replica committed more than four blocks"
+    );
     assert_eq!(proven(&cluster), []);
 }
 

@@ -29,13 +29,15 @@ fn proposal_in(view: u64) -> Proposal {
 /// Returns a cluster whose replica 0 has passed views 1 to 4. Replica 1 led view 1 and sent nothing.
 fn after_a_silent_turn() -> Cluster {
     let mut cluster = Cluster::new(4);
-    cluster.give(0, Input::Submit(command("one"))).expect("room");
-    cluster.now = cluster.cores[0].next_timeout().expect("it waits for replica 1");
-    cluster.give(0, Input::Timer).expect("a timer is not bad input");
+    cluster.give(0, Input::Submit(command("one"))).expect("the command queue has capacity");
+    cluster.now = cluster.cores[0].next_timeout().expect("replica 0 is waiting for replica 1's proposal");
+    cluster.give(0, Input::Timer).expect("a timer input never fails");
     for view in 1..=4 {
         let high_qc = QuorumCertificate::genesis(&committee(4));
         let message = Message::Certificates(Certificates { high_qc, high_tc: Some(ended(view)) });
-        cluster.give(0, Input::Message { from: ReplicaIndex::new(2), message }).expect("valid");
+        cluster
+            .give(0, Input::Message { from: ReplicaIndex::new(2), message })
+            .expect("the message is valid");
     }
     assert_eq!(cluster.cores[0].view(), View::new(5), "replica 1 leads again");
     cluster
@@ -49,14 +51,17 @@ fn only_what_is_new_in_its_view_ends_the_silence_of_a_leader() {
         Message::Certificates(Certificates { high_qc, high_tc: None })
     };
     let cases = [
-        ("its proposal for the turn that it missed", Message::Proposal(proposal_in(1)), false),
-        ("a certificate of a view that is over", certified(1), false),
-        ("its proposal for this view", Message::Proposal(proposal_in(5)), true),
+        ("the leader's proposal for the view that it missed", Message::Proposal(proposal_in(1)), false),
+        ("a certificate for a past view", certified(1), false),
+        ("the leader's proposal for the current view", Message::Proposal(proposal_in(5)), true),
         ("the certificate that ends this view", certified(5), true),
     ];
     for (what, message, is_heard) in cases {
         let mut cluster = after_a_silent_turn();
-        assert!(cluster.cores[0].hotstuff().misses(ReplicaIndex::new(1)), "it missed its turn");
+        assert!(
+            cluster.cores[0].hotstuff().misses(ReplicaIndex::new(1)),
+            "replica 1 missed its turn as leader"
+        );
         for from in [1, 3, 1] {
             let message = message.clone();
             // A duplicate may be rejected. The test checks only its effect on the state.
@@ -73,10 +78,10 @@ fn a_timeout_that_teaches_nothing_is_answered_and_not_verified() {
     let genesis = QuorumCertificate::genesis(&committee);
     let news = certificate(4, &proposal_in(1).block);
     let cases = [
-        ("all of it is known", 3, &genesis, Some(ended(2)), true),
-        ("a certificate that is higher than any here", 3, &news, Some(ended(2)), false),
+        ("all certificates are already known", 3, &genesis, Some(ended(2)), true),
+        ("a QC higher than the replica's highest", 3, &news, Some(ended(2)), false),
         ("a certificate that leads to a later view", 3, &genesis, Some(ended(5)), false),
-        ("the present view", 5, &genesis, None, false),
+        ("a timeout for the current view", 5, &genesis, None, false),
     ];
     for (what, view, high_qc, entry, is_dropped) in cases {
         let mut cluster = after_a_silent_turn();
@@ -101,14 +106,16 @@ fn a_timeout_of_a_view_that_is_over_still_shows_that_the_journal_is_lost() {
     let mut cluster = after_a_silent_turn();
     let high_qc = signed_by([1, 2, 3], &committee, &proposal_in(9).block);
     let message = Message::Certificates(Certificates { high_qc, high_tc: None });
-    cluster.give(0, Input::Message { from: FAR, message }).expect("it is certified");
-    assert!(cluster.cores[0].forgotten().is_none(), "others signed it");
+    cluster.give(0, Input::Message { from: FAR, message }).expect("the certificate is valid");
+    assert!(cluster.cores[0].forgotten().is_none(), "only other replicas signed the certificate");
 
     let (view, high_qc) = (View::new(6), certificate(4, &proposal_in(5).block));
     let signature = key(3).sign(&timeout_statement(&committee, view, high_qc.view));
     let from = ReplicaIndex::new(3);
     let timeout = Timeout { view, high_qc, entry: None, sender: from, signature };
-    cluster.give(0, Input::Message { from, message: Message::Timeout(timeout) }).expect("it is signed");
+    cluster
+        .give(0, Input::Message { from, message: Message::Timeout(timeout) })
+        .expect("the signature is valid");
     assert_eq!(cluster.cores[0].forgotten(), Some(View::new(5)));
 }
 
@@ -128,7 +135,9 @@ impl Distant {
     fn step(&mut self, is_cut_off: bool) {
         let Self { cluster, travelling, sent } = self;
         if cluster.cores[1].pending_commands() == 0 {
-            cluster.give(1, Input::Submit(command(&sent.to_string()))).expect("room");
+            cluster
+                .give(1, Input::Submit(command(&sent.to_string())))
+                .expect("the command queue has capacity");
         }
         for (from, to, message) in std::mem::take(&mut cluster.wires) {
             let is_far = from == FAR || to == FAR;
@@ -140,7 +149,8 @@ impl Distant {
         }
         let timer = cluster.cores.iter().filter_map(Core::next_timeout).min();
         let arrival = travelling.first_key_value().map(|((at, _), _)| *at);
-        let next = timer.into_iter().chain(arrival).min().expect("somebody waits for something");
+        let next =
+            timer.into_iter().chain(arrival).min().expect("a timer is running or a message is in flight");
         cluster.now = cluster.now.max(next);
         if arrival == Some(next)
             && let Some((_, (from, to, message))) = travelling.pop_first()
@@ -148,7 +158,7 @@ impl Distant {
             // A message that arrives too late or too early may be rejected.
             let _ = cluster.give(to.place(), Input::Message { from, message });
         } else {
-            (0..4).for_each(|place| cluster.give(place, Input::Timer).expect("a timer is not bad input"));
+            (0..4).for_each(|place| cluster.give(place, Input::Timer).expect("a timer input never fails"));
         }
     }
 
@@ -168,6 +178,6 @@ fn a_leader_whose_round_trip_is_longer_than_the_short_timer_comes_back() {
     while distant.are_all_without() {
         distant.step(false);
         let rounds = (distant.cluster.cores[1].view().number() - back) / 4;
-        assert!(rounds <= 17, "replica 2 had its whole timer in one of these turns");
+        assert!(rounds <= 17, "replica 2 should get a full timeout within 17 rounds");
     }
 }

@@ -8,14 +8,14 @@ fn a_replica_that_was_away_fetches_what_it_missed() {
     let mut cluster = Cluster::new(4);
     cluster.cut = vec![3];
     for number in 0..10 {
-        cluster.give(0, Input::Submit(command(&number.to_string()))).expect("room");
+        cluster.give(0, Input::Submit(command(&number.to_string()))).expect("the command queue has capacity");
         cluster.settle();
         while cluster.cores[0].is_awake() {
             cluster.run_timers();
         }
     }
     cluster.cut.clear();
-    cluster.give(0, Input::PeerConnected(ReplicaIndex::new(3))).expect("no bad input");
+    cluster.give(0, Input::PeerConnected(ReplicaIndex::new(3))).expect("the input is accepted");
     cluster.settle();
     assert_eq!(cluster.commits[3], cluster.commits[0]);
 }
@@ -27,20 +27,21 @@ fn blocks_too_large_for_one_answer_together_are_fetched_one_by_one() {
     // Consecutive blocks of 2.5 MiB each. A response holds two, but some of them need three blocks to be
     // committed.
     for number in 0..6u8 {
-        let large = Command::new(vec![number], vec![number; 5 << 19]).expect("within the limit");
-        cluster.give(0, Input::Submit(large)).expect("room");
+        let large =
+            Command::new(vec![number], vec![number; 5 << 19]).expect("the command is within the size limit");
+        cluster.give(0, Input::Submit(large)).expect("the command queue has capacity");
         cluster.settle();
         while cluster.cores[0].is_awake() {
             cluster.run_timers();
         }
     }
     cluster.cut.clear();
-    cluster.give(0, Input::PeerConnected(ReplicaIndex::new(3))).expect("no bad input");
+    cluster.give(0, Input::PeerConnected(ReplicaIndex::new(3))).expect("the input is accepted");
     cluster.settle();
     for _ in 0..20 {
         cluster.now = cluster.now.plus(Millis::from_secs(1));
         for place in 0..4 {
-            cluster.give(place, Input::Timer).expect("a timer is not bad input");
+            cluster.give(place, Input::Timer).expect("a timer input never fails");
         }
         cluster.settle();
     }
@@ -51,7 +52,9 @@ fn blocks_too_large_for_one_answer_together_are_fetched_one_by_one() {
 fn a_peer_that_asks_the_same_again_at_once_is_answered_once() {
     let mut cluster = Cluster::new(4);
     for number in 0..4 {
-        cluster.give(number, Input::Submit(command(&number.to_string()))).expect("room");
+        cluster
+            .give(number, Input::Submit(command(&number.to_string())))
+            .expect("the command queue has capacity");
         cluster.settle();
     }
     let tip = cluster.cores[0].high_qc().get().clone();
@@ -70,7 +73,9 @@ fn a_peer_that_asks_the_same_again_at_once_is_answered_once() {
         cluster.wires.clear();
         for _ in 0..10 {
             let from = ReplicaIndex::new(3);
-            cluster.give(0, Input::Message { from, message: message.clone() }).expect("it is honest");
+            cluster
+                .give(0, Input::Message { from, message: message.clone() })
+                .expect("an honest message is accepted");
         }
         assert_eq!(cluster.wires.len(), 1, "{message:?}: {:?}", cluster.wires);
     }
@@ -93,7 +98,7 @@ fn certified_chain(views: u64) -> Vec<(Arc<Block>, QuorumCertificate)> {
     let mut justify = QuorumCertificate::genesis(&committee(4));
     for view in 1..=views {
         let payload = crate::Payload::new(vec![command(&view.to_string())]);
-        let leader = ReplicaIndex::new(u16::try_from(view % 4).expect("below four"));
+        let leader = ReplicaIndex::new(u16::try_from(view % 4).expect("the remainder is below 4"));
         let block = Arc::new(Block::new(View::new(view), leader, justify, payload));
         justify = certificate(4, &block);
         chain.push((block, justify.clone()));
@@ -105,7 +110,9 @@ fn certified_chain(views: u64) -> Vec<(Arc<Block>, QuorumCertificate)> {
 fn hear_of(cluster: &mut Cluster, high_qc: &QuorumCertificate) {
     let certificates = Certificates { high_qc: high_qc.clone(), high_tc: None };
     let from = ReplicaIndex::new(1);
-    cluster.give(3, Input::Message { from, message: Message::Certificates(certificates) }).expect("valid");
+    cluster
+        .give(3, Input::Message { from, message: Message::Certificates(certificates) })
+        .expect("the message is valid");
 }
 
 /// Delivers a fetch response with one block to replica 3.
@@ -124,19 +131,18 @@ fn an_answer_that_brings_nothing_new_is_not_followed_by_another_request_at_once(
     let chain = certified_chain(2);
     hear_of(&mut cluster, &chain[1].1);
     let (peer, _) = *requests(&mut cluster).first().expect("the certified block is missing");
-    answer(&mut cluster, peer, &chain[0]).expect("it is a part of the chain");
-    let (second, _) =
-        *requests(&mut cluster).first().expect("a useful answer is followed by the next request");
-    assert_ne!(second, peer, "every signer has its turn");
-    answer(&mut cluster, second, &chain[0]).expect("it is still a part of the chain");
-    assert_eq!(requests(&mut cluster), [], "nothing was new");
+    answer(&mut cluster, peer, &chain[0]).expect("the block is part of the chain");
+    let (second, _) = *requests(&mut cluster).first().expect("a useful response triggers the next request");
+    assert_ne!(second, peer, "requests rotate among the signers");
+    answer(&mut cluster, second, &chain[0]).expect("the repeated block is still part of the chain");
+    assert_eq!(requests(&mut cluster), [], "a response without new blocks triggers no request");
     assert_eq!(
         answer(&mut cluster, second, &chain[0]),
         Err(Rejected::Unsolicited),
-        "one answer for a request"
+        "only one response per request is accepted"
     );
-    cluster.now = cluster.cores[3].next_timeout().expect("a fetch goes on");
-    cluster.give(3, Input::Timer).expect("a timer is not bad input");
+    cluster.now = cluster.cores[3].next_timeout().expect("the fetch is still in progress");
+    cluster.give(3, Input::Timer).expect("a timer input never fails");
     let next = requests(&mut cluster);
     assert!(next.len() == 1 && next[0].0 != second, "the next signer is asked: {next:?}");
 }
@@ -149,19 +155,19 @@ fn a_fetch_goes_on_above_a_block_that_is_here_and_not_committed() {
     let chain = certified_chain(6);
     hear_of(&mut cluster, &chain[2].1);
     for block in &chain[..3] {
-        let (peer, _) = *requests(&mut cluster).first().expect("it is missing");
-        answer(&mut cluster, peer, block).expect("it is the next one");
+        let (peer, _) = *requests(&mut cluster).first().expect("the missing block is requested");
+        answer(&mut cluster, peer, block).expect("the next block of the chain is accepted");
     }
     hear_of(&mut cluster, &chain[5].1);
-    let (peer, request) = *requests(&mut cluster).first().expect("three are missing");
-    assert_eq!(request.above, Height::new(2), "the third is not committed");
-    answer(&mut cluster, peer, &chain[2]).expect("it is what was asked for");
+    let (peer, request) = *requests(&mut cluster).first().expect("the three missing blocks are requested");
+    assert_eq!(request.above, Height::new(2), "the third block is not committed yet");
+    answer(&mut cluster, peer, &chain[2]).expect("the requested block is accepted");
     cluster.now = cluster.now.plus(Millis::from_secs(10));
-    cluster.give(3, Input::Timer).expect("a timer is not bad input");
+    cluster.give(3, Input::Timer).expect("a timer input never fails");
     for block in &chain[3..] {
-        let (peer, request) = *requests(&mut cluster).first().expect("it is missing");
+        let (peer, request) = *requests(&mut cluster).first().expect("the missing block is requested");
         assert_eq!(request.above.next(), block.0.height());
-        answer(&mut cluster, peer, block).expect("it is the next one");
+        answer(&mut cluster, peer, block).expect("the next block of the chain is accepted");
     }
     assert_eq!(cluster.cores[3].committed_height(), Height::new(5));
 }

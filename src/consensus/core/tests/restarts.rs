@@ -7,31 +7,36 @@ use crate::{RestatedSafety, machine::Agreement as _};
 fn a_replica_that_sees_its_own_vote_and_has_no_record_of_it_signs_nothing_any_more() {
     let mut cluster = Cluster::new(4);
     for number in 0..4 {
-        cluster.give(number, Input::Submit(command(&number.to_string()))).expect("room");
+        cluster
+            .give(number, Input::Submit(command(&number.to_string())))
+            .expect("the command queue has capacity");
         cluster.settle();
     }
     // The replica restarts with an empty journal, while its peers still hold its votes.
     cluster.journals[0].clear();
     cluster.restart(0);
     for peer in 1..4 {
-        cluster.give(peer, Input::PeerConnected(ReplicaIndex::new(0))).expect("no bad input");
+        cluster.give(peer, Input::PeerConnected(ReplicaIndex::new(0))).expect("the input is accepted");
     }
     cluster.settle();
-    assert!(cluster.cores[0].forgotten().is_some(), "a certificate holds a vote that it does not remember");
-    cluster.give(1, Input::Submit(command("after"))).expect("room");
+    assert!(
+        cluster.cores[0].forgotten().is_some(),
+        "a certificate contains a vote that is missing from the journal"
+    );
+    cluster.give(1, Input::Submit(command("after"))).expect("the command queue has capacity");
     cluster.settle();
     while cluster.cores[1].is_awake() {
         cluster.run_timers();
     }
     let signed = |record: &Record| matches!(record, Record::Vote { .. } | Record::Timeout(_));
-    assert!(!cluster.journals[0].iter().any(signed), "it signs nothing, and the others go on");
+    assert!(!cluster.journals[0].iter().any(signed), "the replica signs nothing while the others continue");
     assert_eq!(cluster.commits[1], cluster.commits[2]);
     let RestatedSafety::HotStuff(restated) = cluster.cores[0].hotstuff().restate() else {
-        panic!("HotStuff")
+        panic!("expected HotStuff safety state")
     };
-    assert!(restated.forgotten.is_some(), "a base says so, too");
+    assert!(restated.forgotten.is_some(), "a checkpoint record also stores the lost-journal marker");
     cluster.restart(0);
-    assert!(cluster.cores[0].is_silent(), "also after a restart");
+    assert!(cluster.cores[0].is_silent(), "signing stays disabled after a restart");
 }
 
 #[test]
@@ -62,18 +67,21 @@ fn any_certificate_or_vote_with_an_own_signature_that_no_record_knows_shows_that
             "a timeout in a certificate",
             Message::Certificates(Certificates { high_qc: genesis, high_tc: Some(tc) }),
         ),
-        ("a vote that a peer passes on", Message::Vote(vote.clone())),
+        ("a vote forwarded by a peer", Message::Vote(vote.clone())),
     ];
     let from = ReplicaIndex::new(1);
     for (what, message) in cases {
         let mut core = Recovery::new(config(4, 0)).finish();
-        core.handle(Millis::ZERO, Input::Message { from, message }).expect("it is signed");
+        core.handle(Millis::ZERO, Input::Message { from, message }).expect("the signature is valid");
         assert_eq!(core.forgotten(), Some(View::new(1)), "{what}");
     }
     let forged = Vote { signature: key(1).sign(&statement), ..vote };
     let mut core = Recovery::new(config(4, 0)).finish();
     let refused = core.handle(Millis::ZERO, Input::Message { from, message: Message::Vote(forged) });
-    assert!(refused.is_err() && core.forgotten().is_none(), "a peer's word alone silences nobody");
+    assert!(
+        refused.is_err() && core.forgotten().is_none(),
+        "a forged vote does not stop the replica from signing"
+    );
 }
 
 #[test]
@@ -83,12 +91,14 @@ fn the_lock_is_as_high_after_a_restart_as_it_was_when_the_replica_last_signed() 
     let genesis = QuorumCertificate::genesis(&committee);
     let payload = crate::Payload::new(vec![command("one")]);
     let block = Block::new(View::new(1), ReplicaIndex::new(1), genesis, payload);
-    cluster.give(3, Input::Submit(command("two"))).expect("room");
+    cluster.give(3, Input::Submit(command("two"))).expect("the command queue has capacity");
     let certificates = Certificates { high_qc: certificate(4, &block), high_tc: None };
     let from = ReplicaIndex::new(1);
-    cluster.give(3, Input::Message { from, message: Message::Certificates(certificates) }).expect("valid");
+    cluster
+        .give(3, Input::Message { from, message: Message::Certificates(certificates) })
+        .expect("the message is valid");
     cluster.now = Millis::from_secs(20);
-    cluster.give(3, Input::Timer).expect("a timer is not bad input");
+    cluster.give(3, Input::Timer).expect("a timer input never fails");
     let locked = cluster.cores[3].high_qc().get().clone();
     assert_eq!(locked.view, View::new(1));
     cluster.restart(3);
@@ -98,12 +108,14 @@ fn the_lock_is_as_high_after_a_restart_as_it_was_when_the_replica_last_signed() 
 #[test]
 fn a_replica_whose_key_another_process_has_signs_nothing_until_it_is_started_again() {
     let mut cluster = Cluster::new(4);
-    cluster.give(0, Input::Submit(command("before"))).expect("room");
+    cluster.give(0, Input::Submit(command("before"))).expect("the command queue has capacity");
     cluster.settle();
     let written = cluster.journals[0].len();
-    cluster.give(0, Input::KeyInUse).expect("no bad input");
+    cluster.give(0, Input::KeyInUse).expect("the input is accepted");
     for number in 1..6_u16 {
-        cluster.give(number % 4, Input::Submit(command(&number.to_string()))).expect("room");
+        cluster
+            .give(number % 4, Input::Submit(command(&number.to_string())))
+            .expect("the command queue has capacity");
         cluster.settle();
         while cluster.cores[1].is_awake() {
             cluster.run_timers();
@@ -115,20 +127,23 @@ fn a_replica_whose_key_another_process_has_signs_nothing_until_it_is_started_aga
         }
         Record::Block(_) | Record::Committed { .. } | Record::Forgotten(_) | Record::Pbft(_) => false,
     };
-    assert!(!cluster.journals[0][written..].iter().any(signed), "it signs nothing");
-    assert!(cluster.commits[1].len() > 5 && cluster.commits[0].len() > 5, "the others go on, and it follows");
+    assert!(!cluster.journals[0][written..].iter().any(signed), "the replica signs nothing");
+    assert!(
+        cluster.commits[1].len() > 5 && cluster.commits[0].len() > 5,
+        "the others continue, and the replica follows their commits"
+    );
     assert!(cluster.commits[1].starts_with(&cluster.commits[0]));
     cluster.restart(0);
-    cluster.give(0, Input::Submit(command("after"))).expect("room");
+    cluster.give(0, Input::Submit(command("after"))).expect("the command queue has capacity");
     cluster.settle();
-    assert!(cluster.journals[0][written..].iter().any(signed), "nobody has the key any more");
+    assert!(cluster.journals[0][written..].iter().any(signed), "the replica signs again after a restart");
 }
 
 #[test]
 fn a_replica_that_restarts_says_nothing_new_about_views_it_has_spoken_on() {
     let mut cluster = Cluster::new(4);
     cluster.cut = vec![2, 3];
-    cluster.give(1, Input::Submit(command("one"))).expect("room");
+    cluster.give(1, Input::Submit(command("one"))).expect("the command queue has capacity");
     cluster.settle();
     cluster.run_timers();
     let before = cluster.journals.clone();
@@ -155,15 +170,17 @@ fn a_replica_that_restarts_says_nothing_new_about_views_it_has_spoken_on() {
 fn all_replicas_restart_from_their_journals_and_go_on() {
     let mut cluster = Cluster::new(4);
     for number in 0..3 {
-        cluster.give(number, Input::Submit(command(&number.to_string()))).expect("room");
+        cluster
+            .give(number, Input::Submit(command(&number.to_string())))
+            .expect("the command queue has capacity");
         cluster.settle();
     }
     let before = cluster.commits.clone();
     for place in 0..4 {
         cluster.restart(place);
     }
-    assert_eq!(cluster.commits, before, "the journal gives every commit again");
-    cluster.give(0, Input::Submit(command("after"))).expect("room");
+    assert_eq!(cluster.commits, before, "replaying the journal returns every commit again");
+    cluster.give(0, Input::Submit(command("after"))).expect("the command queue has capacity");
     cluster.settle();
     assert!(cluster.commits.iter().all(|commits| commits.len() > before[0].len()));
 }
@@ -173,11 +190,11 @@ fn a_leader_that_crashes_right_after_its_proposal_sends_the_same_one_again() {
     // The leader of view 1 is down, so the leader of view 2 enters its view with a timeout certificate.
     let mut cluster = Cluster::new(4);
     cluster.cut = vec![1];
-    cluster.give(2, Input::Submit(command("one"))).expect("room");
+    cluster.give(2, Input::Submit(command("one"))).expect("the command queue has capacity");
     cluster.settle();
     cluster.run_timers();
     let is_own = |record: &Record| matches!(record, Record::Proposal { .. });
-    let written = cluster.journals[2].iter().position(is_own).expect("it led a view");
+    let written = cluster.journals[2].iter().position(is_own).expect("replica 2 has proposed a block");
     cluster.journals[2].truncate(written + 1);
     cluster.wires.clear();
     cluster.restart(2);
@@ -204,10 +221,11 @@ fn a_leader_that_crashes_right_after_its_proposal_sends_the_same_one_again() {
 fn a_replica_that_restarts_with_unfinished_work_asks_for_its_timer_though_no_peer_speaks() {
     let mut cluster = Cluster::new(4);
     cluster.cut = vec![0, 2, 3];
-    cluster.give(1, Input::Submit(command("one"))).expect("room");
+    cluster.give(1, Input::Submit(command("one"))).expect("the command queue has capacity");
     cluster.settle();
     cluster.restart(1);
-    cluster.now = cluster.cores[1].next_timeout().expect("its block is not committed").max(cluster.now);
-    cluster.give(1, Input::Timer).expect("a timer is not bad input");
-    assert!(cluster.cores[1].next_timeout() > Some(cluster.now), "now the view's timer runs");
+    cluster.now =
+        cluster.cores[1].next_timeout().expect("the replica has an uncommitted block").max(cluster.now);
+    cluster.give(1, Input::Timer).expect("a timer input never fails");
+    assert!(cluster.cores[1].next_timeout() > Some(cluster.now), "the view timer is running");
 }

@@ -124,7 +124,7 @@ mod tests {
         (0..3).for_each(|_| backlog.push(Event::PeerConnected(other)));
         let taken = (0..).take_while(|number| backlog.endorse(one, endorsement(*number))).count();
         assert_eq!(taken, MAX_WAITING_ENDORSEMENTS);
-        assert!(backlog.endorse(other, endorsement(0)), "each peer has room of its own");
+        assert!(backlog.endorse(other, endorsement(0)), "each peer has a separate limit");
         let told: Vec<_> = std::iter::from_fn(|| backlog.pop()).collect();
         let events = told.iter().enumerate().filter(|(_, event)| matches!(event, Event::PeerConnected(_)));
         let places: Vec<_> = events.map(|(place, _)| place).collect();
@@ -132,7 +132,7 @@ mod tests {
         assert_eq!(told.len(), MAX_WAITING_ENDORSEMENTS + 4);
         assert!(
             backlog.is_empty() && backlog.endorse(one, endorsement(0)),
-            "what was taken gives its room back"
+            "draining the backlog frees its capacity"
         );
     }
 }

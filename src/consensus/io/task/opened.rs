@@ -24,7 +24,7 @@ pub enum StartError {
     #[error(transparent)]
     Folder(#[from] FileDiskError),
     /// The journal was rejected, so the replica must not vote.
-    #[error("the journal in {} is refused, so this replica does not vote: {error}", folder.display())]
+    #[error("the journal in {} was rejected, so this replica does not vote: {error}", folder.display())]
     Journal {
         /// The journal directory.
         folder: PathBuf,
@@ -32,7 +32,7 @@ pub enum StartError {
         error: HistoryError,
     },
     /// The journal of a new epoch cannot be written.
-    #[error("the journal in {} cannot be begun: {error}", folder.display())]
+    #[error("cannot initialise the journal in {}: {error}", folder.display())]
     NotBegun {
         /// The journal directory.
         folder: PathBuf,
@@ -80,7 +80,7 @@ pub fn read_past(config: &Config, folder: &Path, salt: Salt, mut requests: mpsc:
                 Ok((Opened { history, .. }, _)) => past = Some(history),
                 Err(error) => {
                     tracing::warn!(
-                        target: LOG_TARGET, %error, "the journal of the epoch before cannot be read"
+                        target: LOG_TARGET, %error, "cannot read the journal of the previous epoch"
                     );
                     return;
                 }

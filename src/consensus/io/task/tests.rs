@@ -36,7 +36,7 @@ fn config() -> Config {
 }
 
 async fn task(folder: &Path) -> (Task<FileDisk>, Links, Inbox) {
-    let opened = open(config(), folder, Salt::new([7; SALT_BYTES])).expect("an empty folder");
+    let opened = open(config(), folder, Salt::new([7; SALT_BYTES])).expect("the directory is empty");
     let (Opened { core, history, .. }, _) = opened;
     driven(core, history).await
 }
@@ -54,7 +54,7 @@ async fn driven<D: Disk>(core: Core, history: History<D>) -> (Task<D>, Links, In
         peers,
         now: || UnixMillis::ZERO,
     };
-    let (links, inbox) = Links::start(links).expect("the configuration is sound");
+    let (links, inbox) = Links::start(links).expect("the configuration is valid");
     let opened = Opened { core, history, one_honest: 1, me: ME, peers: Vec::new(), keeps_formats_1: false };
     // The event receiver is dropped, so events stay in the backlog.
     let task = Task::new(opened, links.sender(), mpsc::channel(1).0);
@@ -67,7 +67,7 @@ impl<D: Disk> Task<D> {
         for number in 0..commands {
             let head = (self.core.committed_height().number(), number);
             let command = Command::new(borsh::to_vec(&head).expect("in memory"), Vec::new()).expect("small");
-            self.submit(Share::Own, command).expect("there is room");
+            self.submit(Share::Own, command).expect("the mempool has capacity");
             self.carry_out().expect("the disk works");
         }
         self.told()
@@ -94,13 +94,13 @@ impl<D: Disk> Task<D> {
             other @ (Event::Diverged { .. }
             | Event::Endorsement { .. }
             | Event::PeerConnected(_)
-            | Event::Evidence(_)) => panic!("nothing led to {other:?}"),
+            | Event::Evidence(_)) => panic!("unexpected event {other:?}"),
         });
         told.collect()
     }
 
     fn stable_here(&self) -> StableCheckpoint {
-        self.core.stable_checkpoint().cloned().expect("there is one")
+        self.core.stable_checkpoint().cloned().expect("a checkpoint is stable")
     }
 }
 
@@ -112,7 +112,7 @@ fn restated<D>(task: &Task<D>) -> Restated {
 
 #[tokio::test]
 async fn an_application_that_must_begin_anew_gets_the_state_of_the_base_and_the_blocks_above_it_again() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let (mut task, _links, _inbox) = task(folder.path()).await;
     task.order(INTERVAL + 1);
     let height = Height::new(INTERVAL);
@@ -133,11 +133,11 @@ async fn an_application_that_must_begin_anew_gets_the_state_of_the_base_and_the_
         task.order(1);
     }
     assert_eq!(task.name(next, b"stale", Height::ZERO), [""; 0]);
-    assert_eq!(task.stable_here().height(), height, "nobody signed it");
+    assert_eq!(task.stable_here().height(), height, "the stale snapshot was not signed");
     assert_eq!(task.name(next, b"right", height), [format!("stable {next}")]);
     let stable = task.stable_here();
     assert_eq!(stable.checkpoint().state, Snapshot::of(b"right").expect("small").id());
-    let base = task.history.base_for(next).expect("the disk works").expect("there is one");
+    let base = task.history.base_for(next).expect("the disk works").expect("a checkpoint record exists");
     assert_eq!((base.checkpoint, base.snapshot.to_bytes()), (stable, b"right".to_vec()));
 }
 
@@ -147,11 +147,11 @@ async fn nothing_leaves_when_the_disk_does_not_take_what_must_be_durable_before(
     let (history, core, _) = History::open(disk.clone(), journal(1 << 20), config()).expect("an empty disk");
     let (mut task, _links, _inbox) = driven(core, history).await;
     let command = Command::new(b"one".to_vec(), Vec::new()).expect("small");
-    task.submit(Share::Own, command).expect("there is room");
-    task.collect().expect("the disk takes what is written");
+    task.submit(Share::Own, command).expect("the mempool has capacity");
+    task.collect().expect("the append succeeds");
     disk.fail_after(0);
-    assert!(task.carry_out().is_err(), "a vote is not durable");
-    assert!(task.backlog.is_empty(), "and what it led to is told to nobody");
+    assert!(task.carry_out().is_err(), "syncing the vote fails");
+    assert!(task.backlog.is_empty(), "no event that depends on the vote is released");
 }
 
 #[tokio::test]
@@ -163,16 +163,16 @@ async fn what_may_be_sent_once_notes_are_durable_waits_for_them() {
     let notes = vec![b"a seal".to_vec()];
     let request =
         ConsensusRequest::Endorse { notes, then: Vec::new(), submit: Vec::new(), durable: Some(told) };
-    task.serve(request).expect("the disk takes what is written");
+    task.serve(request).expect("the append succeeds");
     disk.fail_after(0);
-    assert!(task.carry_out().is_err(), "the note is not durable");
-    assert!(durable.try_recv().is_err(), "and nobody is told that it were");
+    assert!(task.carry_out().is_err(), "syncing the note fails");
+    assert!(durable.try_recv().is_err(), "the note is not reported as durable");
 }
 
 /// Tests rule CONS-R3.
 #[tokio::test]
 async fn the_word_of_fewer_peers_than_include_an_honest_one_silences_nobody() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let (mut task, _links, _inbox) = task(folder.path()).await;
     task.one_honest = 2;
     let [one, other] = [1, 2].map(ReplicaIndex::new);
@@ -185,7 +185,7 @@ async fn the_word_of_fewer_peers_than_include_an_honest_one_silences_nobody() {
 /// Tests rule CONS-L1.
 #[tokio::test]
 async fn peers_wait_while_the_application_has_more_than_its_bound_of_blocks_or_bytes_to_take() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let (mut task, _links, _inbox) = task(folder.path()).await;
     let large =
         |number: u8| Command::new(vec![number], vec![number; MAX_WAITING_BYTES / 12]).expect("allowed");
@@ -197,13 +197,13 @@ async fn peers_wait_while_the_application_has_more_than_its_bound_of_blocks_or_b
             } else {
                 Command::new(vec![ordered; 2], Vec::new()).expect("small")
             };
-            task.submit(Share::Own, command).expect("there is room");
+            task.submit(Share::Own, command).expect("the mempool has capacity");
             task.carry_out().expect("the disk works");
             ordered += 1;
             assert!(usize::from(ordered) <= most, "{:?}", task.backlog.waiting());
         }
         assert!(ordered > 5);
-        task.backlog.pop().expect("a block waits");
+        task.backlog.pop().expect("a block is queued");
         while task.backlog.pop().is_some() {}
         assert_eq!((task.is_behind(), task.backlog.waiting()), (false, Waiting::default()));
     }
@@ -237,7 +237,7 @@ fn batches_of_any_size_are_read_where_they_arrive_and_nothing_else_is() {
 
 #[tokio::test]
 async fn of_many_own_commands_those_without_room_wait_outside() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let (mut task, _links, _inbox) = task(folder.path()).await;
     let parts: Vec<_> = (0..MAX_PENDING_COMMANDS + 2).map(|number| (number.to_le_bytes(), [])).collect();
     task.serve(ConsensusRequest::SubmitAll(Command::many(&parts).expect("small")))
@@ -265,7 +265,7 @@ async fn what_came_before_a_record_does_not_wait_for_its_sync_unless_an_earlier_
         task.serve(request).expect("the disk works");
         task.collect().expect("the disk works");
         assert_eq!((durable.try_recv().is_ok(), task.status.syncs), (leaves, 0));
-        assert!(task.backlog.is_empty(), "the commit follows a vote");
+        assert!(task.backlog.is_empty(), "the commit event waits until the vote is synced");
     }
 }
 

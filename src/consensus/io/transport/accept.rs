@@ -219,7 +219,7 @@ mod tests {
         let place =
             |last: &[u8]| oldest_of_the_most(last.iter().map(|last| IpAddr::from([127, 0, 0, *last])));
         assert_eq!(place(&[]), None);
-        assert_eq!(place(&[1, 2, 3]), Some(0), "nobody has more than the others");
-        assert_eq!(place(&[1, 2, 2, 3, 2]), Some(1), "a peer that waits for long keeps its place");
+        assert_eq!(place(&[1, 2, 3]), Some(0), "on a tie the oldest connection is evicted");
+        assert_eq!(place(&[1, 2, 2, 3, 2]), Some(1), "an older connection from another address is kept");
     }
 }

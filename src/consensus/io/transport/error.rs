@@ -7,7 +7,7 @@ use std::io;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The frame exceeds the size limit for its kind.
-    #[error("its length of {bytes} bytes is over the limit of {limit} for its kind")]
+    #[error("the frame length of {bytes} bytes exceeds the limit of {limit} for this frame kind")]
     TooLong {
         /// The length declared in the frame header.
         bytes: usize,
@@ -15,13 +15,13 @@ pub enum FrameError {
         limit: usize,
     },
     /// The frame kind is unknown.
-    #[error("its kind {0} is unknown")]
+    #[error("unknown frame kind {0}")]
     Kind(u8),
     /// The body cannot be decoded as the declared kind.
-    #[error("its body is malformed")]
+    #[error("the frame body is malformed")]
     Body,
     /// The frame kind is not allowed at this point in the protocol.
-    #[error("its kind does not belong there")]
+    #[error("this frame kind is not allowed at this point in the protocol")]
     Unexpected,
 }
 
@@ -32,17 +32,17 @@ pub(super) enum LinkError {
     Connect { address: String, error: io::Error },
     #[error("the TLS handshake failed: {0}")]
     Handshake(io::Error),
-    #[error("connecting and handshake took too long")]
+    #[error("timed out while connecting or during the handshake")]
     HandshakeTimeout,
     #[error("the connection failed: {0}")]
     Io(#[from] io::Error),
     #[error("the peer closed the connection")]
     Closed,
-    #[error("the peer sent a frame that is refused: {0}")]
+    #[error("the peer sent an invalid frame: {0}")]
     Frame(#[from] FrameError),
-    #[error("the peer says {theirs}, this replica is {ours}")]
+    #[error("handshake mismatch: the peer is on {theirs}, but this replica is on {ours}")]
     Hello { ours: String, theirs: String },
-    #[error("the peer was silent")]
+    #[error("timed out waiting for the peer")]
     Silent,
     #[error("the peer opened a newer connection")]
     Replaced,

@@ -328,7 +328,7 @@ mod tests {
                 assert_eq!(arriving.next(&mut reader).await.expect("it is a frame"), frame);
             }
             assert!(matches!(arriving.next(&mut reader).await, Err(LinkError::Closed)));
-            writing.await.expect("the writer does not panic").expect("the reader takes all");
+            writing.await.expect("the writer does not panic").expect("the reader reads everything");
         }
     }
 

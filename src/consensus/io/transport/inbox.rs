@@ -294,7 +294,7 @@ mod tests {
         }
         inbox.rest(place(1), Duration::from_secs(3_600));
         assert_eq!(inbox.recv().await.map(|inbound| inbound.from), Some(place(2)));
-        assert_eq!(inbox.try_recv(), None, "it rests");
+        assert_eq!(inbox.try_recv(), None, "the peer is paused");
         inbox.rest(place(1), Duration::from_millis(1));
         mailroom.close();
         for expected in [Some(place(1)), Some(place(1)), None] {
@@ -315,7 +315,7 @@ mod tests {
             pushed = mailroom.push(place(2), Bytes::from_static(b"y")) => pushed.expect("the reader is there"),
         }
         assert_eq!(inbox.recv().await.map(|inbound| inbound.from), Some(place(1)));
-        held_back.await.expect("there is room now");
+        held_back.await.expect("the queue has capacity now");
         assert_eq!(mailroom.waiting(place(1)), INCOMING_FRAMES);
     }
 
@@ -332,7 +332,7 @@ mod tests {
             () = std::future::ready(()) => {}
         }
         assert_eq!(inbox.recv().await.map(|inbound| inbound.frame.len()), Some(large.len()));
-        held_back.await.expect("there is room now");
+        held_back.await.expect("the queue has capacity now");
     }
 
     #[tokio::test]

@@ -47,7 +47,7 @@ pub struct LinksConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum LinksError {
     /// This replica's key does not match the committee's key at its index.
-    #[error("this replica's key is not the committee's key at place {me}")]
+    #[error("this replica's key does not match the committee's key for replica {me}")]
     NotMyPlace {
         /// This replica's configured index.
         me: ReplicaIndex,
@@ -61,7 +61,7 @@ pub enum LinksError {
         got: usize,
     },
     /// The random process ID could not be generated.
-    #[error("the system gives no random numbers: {0}")]
+    #[error("cannot get random numbers from the operating system: {0}")]
     Random(String),
     /// The TLS library rejected the configuration.
     #[error("TLS cannot be set up")]
@@ -72,7 +72,7 @@ pub enum LinksError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
     /// The destination index is this replica's own or is outside the committee.
-    #[error("there is no peer at place {0}")]
+    #[error("replica {0} is not a peer of this replica")]
     NoSuchPeer(ReplicaIndex),
     /// The frame exceeds the size that peers accept.
     #[error("a frame of {bytes} bytes is over the limit of {MAX_FRAME_BYTES}")]

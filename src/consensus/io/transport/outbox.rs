@@ -132,7 +132,7 @@ mod tests {
         assert_eq!(
             outbox.push(Bytes::from_static(b"bulk"), Class::Bulk),
             0,
-            "classes have room of their own"
+            "each class has a separate limit"
         );
         assert_eq!(outbox.frames(), OUTGOING_FRAMES + 1);
         assert_eq!(outbox.take(1), [Bytes::from_static(b"1")]);
@@ -180,7 +180,7 @@ mod tests {
         for class in [Class::Urgent, Class::Bulk, Class::Urgent] {
             outbox.push(Bytes::from(vec![1; MAX_FRAME_BYTES]), class);
         }
-        assert_eq!(outbox.take(1_000).len(), 1, "it is being written");
+        assert_eq!(outbox.take(1_000).len(), 1, "one large frame fills the batch");
         outbox.push(Bytes::from_static(b"endorsement"), Class::Expedited);
         assert_eq!(outbox.take(1_000).first().map(Bytes::len), Some(11));
         while !outbox.is_empty() {

@@ -134,7 +134,7 @@ impl Peer {
             if times == 1 {
                 tracing::warn!(
                     target: LOG_TARGET,
-                    peer = %place, "link: two processes connect with this peer's key in turn"
+                    peer = %place, "link: two processes are alternately connecting with this peer's key"
                 );
             }
         }

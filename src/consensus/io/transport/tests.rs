@@ -32,7 +32,7 @@ fn place(number: u16) -> ReplicaIndex {
 }
 
 fn secret(number: u16) -> SecretKey {
-    SecretKey::from_seed(&[u8::try_from(number + 1).expect("committees of tests are small"); 32])
+    SecretKey::from_seed(&[u8::try_from(number + 1).expect("test committees are small"); 32])
 }
 
 fn committee(cluster: &str, epoch: u64, replicas: u16) -> Committee {
@@ -79,7 +79,7 @@ impl Replica {
             peers,
             now,
         };
-        let (links, inbox) = Links::start(config).expect("the configuration is right");
+        let (links, inbox) = Links::start(config).expect("the configuration is valid");
         Self { links, inbox }
     }
 
@@ -108,7 +108,7 @@ impl Cluster {
     }
 
     async fn restart(&mut self, number: u16) {
-        let replicas = u16::try_from(self.replicas.len()).expect("committees of tests are small");
+        let replicas = u16::try_from(self.replicas.len()).expect("test committees are small");
         let address = &self.addresses[usize::from(number)];
         let listener = TcpListener::bind(address.as_str()).await.expect("its port is free again");
         let addresses = self.addresses.clone();
@@ -134,8 +134,8 @@ async fn until(condition: impl Fn() -> bool) {
 /// Opens a raw connection that has completed the TLS handshake but has not sent a hello.
 async fn connect(address: &str, as_secret: &SecretKey, to: u16) -> TlsStream<TcpStream> {
     let connector = tls::connector(as_secret, secret(to).public()).expect("TLS is set up");
-    let tcp = TcpStream::connect(address).await.expect("somebody listens");
-    connector.connect(tls::server_name(), tcp).await.expect("the server is who it should be")
+    let tcp = TcpStream::connect(address).await.expect("the replica is listening");
+    connector.connect(tls::server_name(), tcp).await.expect("the server presents the expected key")
 }
 
 /// Reads until the remote side closes the connection.
@@ -197,7 +197,7 @@ async fn a_clock_that_is_ahead_is_seen_by_its_peer() {
             peers,
             now,
         })
-        .expect("the configuration is right")
+        .expect("the configuration is valid")
     };
     let (right, _right_inbox) = start(0, now);
     let (wrong, _wrong_inbox) = start(1, ahead);
@@ -207,7 +207,7 @@ async fn a_clock_that_is_ahead_is_seen_by_its_peer() {
         let peer = &sender.status().peers[0];
         let half = peer.round_trip.expect("it was measured").as_millis() / 2;
         let difference = peer.clock_ahead_ms.expect("it was measured") - expected;
-        assert_eq!(u128::from(difference.unsigned_abs()), half, "clocks of tests stand still");
+        assert_eq!(u128::from(difference.unsigned_abs()), half, "the test clocks do not advance");
     }
 }
 
@@ -254,11 +254,15 @@ async fn another_cluster_or_epoch_is_refused_and_named_on_both_sides() {
             until(|| sender.status().peers[0].last_error.is_some()).await;
             let peer = sender.status().peers[0].clone();
             let error = peer.last_error.expect("there is one");
-            assert!(error.contains("the peer says") && error.contains("this replica is"), "{error}");
+            assert!(error.contains("the peer is on") && error.contains("this replica is"), "{error}");
             assert!(error.contains("epoch"), "{error}");
             assert_eq!((peer.sending_since, peer.received_frames), (None, 0));
         }
-        assert_eq!(one.sender().status().peers[0].queued_frames, 1, "it was sent to the wrong cluster");
+        assert_eq!(
+            one.sender().status().peers[0].queued_frames,
+            1,
+            "the frame must not be sent to the wrong cluster"
+        );
     }
 }
 
@@ -269,7 +273,7 @@ async fn whoever_is_ahead_tells_how_the_others_epoch_ended_also_those_who_left()
         let listener = listeners[usize::from(me)].take().expect("each is taken once");
         let (committee, peers) = (committee("c", epoch, replicas), addresses[..replicas.into()].to_vec());
         let config = LinksConfig { past, committee, me: place(me), secret: secret(me), listener, peers, now };
-        Links::start(config).expect("the configuration is right").0
+        Links::start(config).expect("the configuration is valid").0
     };
     let ended = Bytes::from_static(b"so it ended");
     let past = super::Past {
@@ -283,7 +287,7 @@ async fn whoever_is_ahead_tells_how_the_others_epoch_ended_also_those_who_left()
         .expect("the links are running")
         .clone();
     assert_eq!(told, Some(ended.clone()));
-    assert_eq!(*ahead.later().borrow(), None, "its own epoch goes on");
+    assert_eq!(*ahead.later().borrow(), None, "its own epoch has not ended");
 
     // The third replica is not a member of epoch 2, but still receives the ending.
     let cluster = Digest::of(b"c");
@@ -291,9 +295,9 @@ async fn whoever_is_ahead_tells_how_the_others_epoch_ended_also_those_who_left()
         let peer = (secret(replica).public(), addresses[usize::from(replica)].as_str());
         ask_how_it_ended(cluster, Epoch::new(epoch), &secret(asking), peer).await
     };
-    assert_eq!(ask(1, 2, 0).await.expect("it is let in"), Some(ended));
-    assert_eq!(ask(1, 2, 1).await.expect("it is a peer"), None, "this one knows of no end");
-    assert!(ask(1, 3, 0).await.is_err(), "a stranger is told nothing");
+    assert_eq!(ask(1, 2, 0).await.expect("a former member is admitted"), Some(ended));
+    assert_eq!(ask(1, 2, 1).await.expect("it is a peer"), None, "this replica has no ending for the epoch");
+    assert!(ask(1, 3, 0).await.is_err(), "an unknown key is rejected");
 }
 
 #[tokio::test]
@@ -313,7 +317,7 @@ async fn a_peer_that_returns_is_met_again_and_gets_what_waited() {
     assert_eq!(
         (status.peers[0].returned_processes, status.peers[0].says_key_in_use),
         (0, false),
-        "a restart"
+        "a restart is not reported as a duplicate key"
     );
     let back = cluster.at(1).sender();
     back.send(place(0), Bytes::from_static(b"back"), Class::Urgent).expect("there is a peer");
@@ -387,7 +391,7 @@ async fn a_process_that_comes_back_after_another_one_shows_that_two_hold_the_key
         let answer = soon(FrameReader::default().next(&mut stream)).await.expect("a hello comes");
         let Frame::Hello(answer) = answer else { panic!("{answer:?}") };
         if before.is_some() {
-            assert_eq!(answer.met, before, "who came last");
+            assert_eq!(answer.met, before, "the response names the previous process");
         }
         before = Some(Process::numbered(process));
         assert_eq!(sender.status().peers[0].returned_processes, returned, "process {process}");
@@ -407,7 +411,7 @@ async fn a_second_process_with_the_same_key_is_told_of_to_both() {
         until(|| sender.status().peers[0].says_key_in_use).await;
     }
     until(|| peer.status().peers[0].returned_processes > 0).await;
-    assert!(!peer.status().peers[0].says_key_in_use, "its own key is its own");
+    assert!(!peer.status().peers[0].says_key_in_use, "the peer's own key is not duplicated");
 }
 
 #[tokio::test]
@@ -463,7 +467,7 @@ async fn a_peer_that_falls_silent_is_noticed_and_dialled_anew() {
             peers: addresses,
             now,
         };
-        let (links, _inbox) = Links::start_with(config, SHORT).expect("the configuration is right");
+        let (links, _inbox) = Links::start_with(config, SHORT).expect("the configuration is valid");
         let sender = links.sender();
         for _ in 0..waiting {
             sender.send(place(1), Bytes::from(vec![0; 1_000_000]), Class::Bulk).expect("there is a peer");
@@ -481,7 +485,7 @@ async fn a_peer_that_falls_silent_is_noticed_and_dialled_anew() {
             until(|| sender.status().peers[0].connects == connects).await;
             until(|| sender.status().peers[0].sending_since.is_none()).await;
         }
-        assert_eq!(sender.status().peers[0].last_error.as_deref(), Some("the peer was silent"));
+        assert_eq!(sender.status().peers[0].last_error.as_deref(), Some("timed out waiting for the peer"));
     }
 }
 
@@ -499,7 +503,7 @@ async fn an_accepted_connection_without_a_sign_of_life_is_closed() {
         peers,
         now,
     };
-    let (links, _inbox) = Links::start_with(config, SHORT).expect("the configuration is right");
+    let (links, _inbox) = Links::start_with(config, SHORT).expect("the configuration is valid");
     let mut stream = connect(&addresses[0], &secret(1), 0).await;
     let hello = control(&hello(9));
     stream.write_all(&hello).await.expect("it is read");
@@ -523,13 +527,13 @@ async fn a_frame_may_take_longer_than_a_silence_while_something_of_it_comes() {
         peers,
         now,
     };
-    let (_links, mut inbox) = Links::start_with(config, SHORT).expect("the configuration is right");
+    let (_links, mut inbox) = Links::start_with(config, SHORT).expect("the configuration is valid");
     let mut stream = connect(&addresses[0], &secret(1), 0).await;
     stream.write_all(&control(&hello(9))).await.expect("it is read");
     let body = Bytes::from(vec![7; 8_000]);
     for piece in control(&Frame::Data(body.clone())).chunks(1_000) {
-        stream.write_all(piece).await.expect("the connection stands");
-        stream.flush().await.expect("the connection stands");
+        stream.write_all(piece).await.expect("the connection is open");
+        stream.flush().await.expect("the connection is open");
         tokio::time::sleep(SHORT.silence / 4).await;
     }
     assert_eq!(soon(inbox.recv()).await, Some(Inbound { from: place(1), frame: body, batch: None }));
@@ -583,7 +587,7 @@ async fn a_shutdown_sends_what_is_queued_and_ends_the_inbox() {
         peers,
         now,
     };
-    let (ending, mut inbox) = Links::start_with(config, PATIENT).expect("the configuration is right");
+    let (ending, mut inbox) = Links::start_with(config, PATIENT).expect("the configuration is valid");
     let listener = listeners[1].take().expect("it is there");
     let mut receiving = Replica::start(committee, 1, listener, addresses.clone());
     let sender = ending.sender();
@@ -624,7 +628,7 @@ async fn connections_that_never_speak_keep_no_peer_out() {
     let mut replica = Replica::start(committee("c", 1, 2), 0, listener, addresses.clone());
     let mut idle = Vec::new();
     for _ in 0..300 {
-        idle.push(TcpStream::connect(&addresses[0]).await.expect("somebody listens"));
+        idle.push(TcpStream::connect(&addresses[0]).await.expect("the replica is listening"));
     }
     let sender = replica.sender();
     until(|| sender.status().refused >= 44).await;

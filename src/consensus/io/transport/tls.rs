@@ -125,7 +125,10 @@ impl Pinned {
         if self.0.contains(&key) {
             Ok(())
         } else {
-            Err(rustls::Error::General(format!("the key {} is not the one expected here", key.id())))
+            Err(rustls::Error::General(format!(
+                "the remote key {} is not an expected key for this link",
+                key.id()
+            )))
         }
     }
 

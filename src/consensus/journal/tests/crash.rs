@@ -18,7 +18,8 @@ const SECOND: &str = "0000000000000002.journal";
 /// unsynced.
 fn written(entries: usize, batch: usize, config: JournalConfig) -> (MemoryDisk, Entries) {
     let disk = MemoryDisk::default();
-    let (mut journal, found, _) = open(disk.clone(), config).expect("an empty folder is a new journal");
+    let (mut journal, found, _) =
+        open(disk.clone(), config).expect("an empty directory opens as a new journal");
     assert!(found.is_empty());
     for index in 1..=entries {
         let (kind, payload) = entry(index);
@@ -35,13 +36,13 @@ fn entries_come_back_in_order_over_many_segments() {
     let (disk, entries) = written(100, 3, config(1000));
     let segments = disk.segments().len();
     assert!(segments > 5, "{segments} segments");
-    let (mut journal, found, recovery) = open(disk.clone(), config(1000)).expect("the journal is sound");
+    let (mut journal, found, recovery) = open(disk.clone(), config(1000)).expect("the journal is intact");
     assert_eq!(found, entries);
     assert_eq!((recovery.entries, recovery.segments, recovery.torn), (100, segments as u64, None));
     journal.append(9, b"more").expect("the disk works");
     journal.sync().expect("the disk works");
     drop(journal);
-    let (_, found, _) = open(disk, config(1000)).expect("the journal is sound");
+    let (_, found, _) = open(disk, config(1000)).expect("the journal is intact");
     assert_eq!(found.len(), 101);
 }
 
@@ -49,7 +50,7 @@ fn entries_come_back_in_order_over_many_segments() {
 fn large_entries_have_checksums_only_on_request_and_damage_shows_either_way() {
     for sealing in [1, 2] {
         let disk = MemoryDisk::default();
-        let (mut journal, ..) = open(disk.clone(), config(SEGMENT_BYTES)).expect("it is new");
+        let (mut journal, ..) = open(disk.clone(), config(SEGMENT_BYTES)).expect("a new journal opens");
         if sealing == 2 {
             journal.use_checksums();
         }
@@ -57,7 +58,7 @@ fn large_entries_have_checksums_only_on_request_and_damage_shows_either_way() {
         let location = journal.append(1, &large).expect("the disk works");
         let whole = disk.bytes(FIRST);
         assert!(whole[begins..].starts_with(&[b'Q', b'r', b'J', sealing]));
-        assert_eq!(open(disk.copy(), config(SEGMENT_BYTES)).expect("it is sound").1, [(1, large)]);
+        assert_eq!(open(disk.copy(), config(SEGMENT_BYTES)).expect("the journal is intact").1, [(1, large)]);
         for place in (begins..whole.len()).step_by(97) {
             let mut damaged = whole.clone();
             damaged[place] ^= 1;
@@ -70,7 +71,8 @@ fn large_entries_have_checksums_only_on_request_and_damage_shows_either_way() {
 #[test]
 fn an_entry_is_read_back_from_where_it_lies() {
     let disk = MemoryDisk::default();
-    let (mut journal, ..) = open(disk.clone(), config(1000)).expect("an empty folder is a new journal");
+    let (mut journal, ..) =
+        open(disk.clone(), config(1000)).expect("an empty directory opens as a new journal");
     let locations: Vec<_> = (1..=50)
         .map(|index| journal.append(entry(index).0, &entry(index).1).expect("the disk works"))
         .collect();
@@ -80,8 +82,8 @@ fn an_entry_is_read_back_from_where_it_lies() {
     drop(journal);
     let mut found = Vec::new();
     let other_salt = JournalConfig { salt: Salt::new([8; 16]), ..config(1000) };
-    let (mut journal, _) =
-        Journal::open(disk.clone(), other_salt, |entry| found.push(entry.location)).expect("it is sound");
+    let (mut journal, _) = Journal::open(disk.clone(), other_salt, |entry| found.push(entry.location))
+        .expect("the journal is intact");
     assert_eq!(found, locations);
     let added = journal.append(1, &[1; 900]).expect("the disk works");
     assert_eq!(journal.read(locations[3]), Ok(entry(4)));
@@ -113,7 +115,7 @@ fn what_was_synced_survives_every_torn_write() {
             journal.append(200, b"after").expect("the disk works");
             journal.sync().expect("the disk works");
             disk.crash(Unsynced::Prefix(0));
-            let (_, again, recovery) = open(disk, config(segment_bytes)).expect("the journal is sound");
+            let (_, again, recovery) = open(disk, config(segment_bytes)).expect("the journal is intact");
             assert_eq!(again.len(), found.len() + 1);
             assert_eq!(recovery.torn, None);
         }
@@ -123,11 +125,11 @@ fn what_was_synced_survives_every_torn_write() {
 #[test]
 fn what_opening_showed_stays_even_if_its_writer_never_synced_it() {
     let (disk, all) = written(7, 100, config(SEGMENT_BYTES));
-    let (journal, found, _) = open(disk.clone(), config(SEGMENT_BYTES)).expect("the journal is sound");
+    let (journal, found, _) = open(disk.clone(), config(SEGMENT_BYTES)).expect("the journal is intact");
     assert_eq!(found, all);
     drop(journal);
     disk.crash(Unsynced::Prefix(0));
-    let (_, found, _) = open(disk, config(SEGMENT_BYTES)).expect("the journal is sound");
+    let (_, found, _) = open(disk, config(SEGMENT_BYTES)).expect("the journal is intact");
     assert_eq!(found, all);
 }
 
@@ -206,9 +208,9 @@ fn a_record_cut_out_of_the_middle_is_seen() {
     let (disk, _) = written(3, 1, config(SEGMENT_BYTES));
     let mut locations = Vec::new();
     Journal::open(disk.copy(), config(SEGMENT_BYTES), |entry| locations.push(entry.location))
-        .expect("the journal is sound");
+        .expect("the journal is intact");
     let mut bytes = disk.bytes(FIRST);
-    let at = |index: usize| usize::try_from(locations[index].offset).expect("it is small");
+    let at = |index: usize| usize::try_from(locations[index].offset).expect("the offset fits in a usize");
     bytes.drain(at(1)..at(2));
     disk.put(FIRST, bytes);
     let error = open(disk, config(SEGMENT_BYTES)).expect_err("record 3 proves that there was a record 2");
@@ -244,7 +246,7 @@ fn a_missing_segment_is_refused() {
     assert_eq!(error, OpenError::Damaged { file: SECOND.to_owned(), offset: 0, damage });
     let swapped = disk.copy();
     swapped.put(SECOND, disk.bytes(FIRST));
-    let error = open(swapped, config(500)).expect_err("a segment is in another's place");
+    let error = open(swapped, config(500)).expect_err("segment 2 was replaced with a copy of segment 1");
     let damage = Damage::Discontinuous;
     assert_eq!(error, OpenError::Damaged { file: SECOND.to_owned(), offset: 0, damage });
 }
@@ -288,13 +290,19 @@ fn a_crash_at_any_point_of_rotation_and_removal_leaves_a_journal_without_a_gap()
                 .unwrap_or_else(|error| panic!("after {fails_after} operations, {torn} kept: {error}"));
             let all: Vec<_> = (1..60).map(entry).collect();
             let from = (0..kept).rev().find(|from| all[*from..].starts_with(&found));
-            let from = from.unwrap_or_else(|| panic!("after {fails_after} operations: no part of the log"));
+            let from = from.unwrap_or_else(|| {
+                panic!("after {fails_after} operations: the recovered entries are not a slice of the log")
+            });
             assert!(from + found.len() >= durable, "after {fails_after} operations");
             assert!(from < kept, "after {fails_after} operations");
-            assert_eq!(recovery.segments.max(1), journal.segments() as u64, "a new journal has one now");
+            assert_eq!(
+                recovery.segments.max(1),
+                journal.segments() as u64,
+                "a new journal has one segment after opening"
+            );
             drop(journal);
             disk.crash(Unsynced::Prefix(0));
-            let (_, again, _) = open(disk, config(400)).expect("the journal is sound");
+            let (_, again, _) = open(disk, config(400)).expect("the journal is intact");
             assert_eq!(again, found, "after {fails_after} operations");
         }
     }
@@ -303,7 +311,7 @@ fn a_crash_at_any_point_of_rotation_and_removal_leaves_a_journal_without_a_gap()
 #[test]
 fn removal_keeps_the_current_segment_and_the_entries_that_are_left() {
     let (disk, entries) = written(30, 1, config(500));
-    let (mut journal, ..) = open(disk.clone(), config(500)).expect("the journal is sound");
+    let (mut journal, ..) = open(disk.clone(), config(500)).expect("the journal is intact");
     let kept = journal.append(9, b"kept").expect("the disk works");
     let segments = journal.segments();
     journal.remove_before(4).expect("the disk works");
@@ -312,7 +320,7 @@ fn removal_keeps_the_current_segment_and_the_entries_that_are_left() {
     assert_eq!(journal.segments(), 1);
     assert_eq!(journal.read(kept), Ok((9, b"kept".to_vec())));
     journal.sync().expect("the disk works");
-    let (_, found, recovery) = open(disk.clone(), config(500)).expect("the journal is sound");
+    let (_, found, recovery) = open(disk.clone(), config(500)).expect("the journal is intact");
     assert_eq!(recovery.first_segment, segments as u64);
     assert_eq!(found.last(), Some(&(9, b"kept".to_vec())));
     assert_eq!(found[..found.len() - 1], entries[entries.len() + 1 - found.len()..]);
@@ -323,12 +331,12 @@ fn a_removal_that_fails_is_tried_again_and_the_journal_works_on() {
     // The file cannot be removed, or its removal cannot be made durable.
     for fails_after in [0, 1] {
         let (disk, _) = written(30, 1, config(500));
-        let (mut journal, ..) = open(disk.clone(), config(500)).expect("the journal is sound");
+        let (mut journal, ..) = open(disk.clone(), config(500)).expect("the journal is intact");
         let segments = journal.segments();
         disk.fail_after(fails_after);
         let failed = journal.remove_before(4);
         assert!(matches!(failed, Err(JournalError::NotRemoved(_))), "{failed:?}");
-        assert_eq!(journal.segments(), segments, "none is taken for removed");
+        assert_eq!(journal.segments(), segments, "no segment counts as removed");
         journal.append(9, b"after").expect("the disk works");
         journal.sync().expect("the disk works");
         let interrupted = disk.copy();
@@ -339,7 +347,7 @@ fn a_removal_that_fails_is_tried_again_and_the_journal_works_on() {
         assert_eq!(journal.segments(), segments - 3);
         drop(journal);
         disk.crash(Unsynced::Prefix(0));
-        let (_, _, recovery) = open(disk, config(500)).expect("the journal is sound");
+        let (_, _, recovery) = open(disk, config(500)).expect("the journal is intact");
         assert_eq!(recovery.first_segment, 4);
     }
 }
@@ -366,11 +374,11 @@ fn a_folder_that_was_used_and_holds_no_record_is_not_taken_for_a_first_start() {
         assert_eq!(refused, OpenError::Lost, "{what}");
         assert!(refused.to_string().contains("new key"), "{refused}");
         let after = disk.segments().iter().map(|name| disk.bytes(name)).collect::<Vec<_>>();
-        assert_eq!(before, after, "{what}: the folder stays as it is");
+        assert_eq!(before, after, "{what}: the directory must not be modified");
     }
     // A journal from an older release has no marker file. Opening creates it.
     disk.delete(BEGUN_FILE);
-    let (_, found, _) = open(disk.clone(), config(SEGMENT_BYTES)).expect("the journal is sound");
+    let (_, found, _) = open(disk.clone(), config(SEGMENT_BYTES)).expect("the journal is intact");
     assert_eq!(found, entries);
     disk.crash(Unsynced::Prefix(0));
     assert!(disk.names().contains(&BEGUN_FILE.to_owned()));
@@ -379,22 +387,22 @@ fn a_folder_that_was_used_and_holds_no_record_is_not_taken_for_a_first_start() {
 #[test]
 fn a_lone_late_segment_without_records_is_refused_and_no_removal_leaves_one() {
     let (disk, _) = written(30, 1, config(500));
-    let (mut journal, ..) = open(disk.clone(), config(500)).expect("the journal is sound");
+    let (mut journal, ..) = open(disk.clone(), config(500)).expect("the journal is intact");
     let newest = journal.rotate().expect("the disk works");
     journal.remove_before(newest).expect("the disk works");
-    assert_eq!(journal.segments(), 2, "the last one with records stays");
+    assert_eq!(journal.segments(), 2, "the last segment with records is kept");
     drop(journal);
-    let (_, found, _) = open(disk.copy(), config(500)).expect("the journal is sound");
+    let (_, found, _) = open(disk.copy(), config(500)).expect("the journal is intact");
     assert!(!found.is_empty());
     disk.delete(&disk.segments()[0]);
     disk.delete(BEGUN_FILE);
-    assert_eq!(open(disk, config(500)).expect_err("older ones are gone"), OpenError::Lost);
+    assert_eq!(open(disk, config(500)).expect_err("the older segments are missing"), OpenError::Lost);
 }
 
 #[test]
 fn a_journal_that_begins_late_is_refused_without_its_first_header_or_with_a_hole() {
     let (disk, _) = written(30, 1, config(500));
-    let (mut journal, ..) = open(disk.clone(), config(500)).expect("the journal is sound");
+    let (mut journal, ..) = open(disk.clone(), config(500)).expect("the journal is intact");
     journal.remove_before(3).expect("the disk works");
     let third = "0000000000000003.journal";
     let hole = disk.copy();
@@ -407,7 +415,10 @@ fn a_journal_that_begins_late_is_refused_without_its_first_header_or_with_a_hole
         assert!(matches!(open(cut, config(500)), Err(OpenError::Damaged { .. })));
         let alone = MemoryDisk::default();
         alone.put(third, bytes);
-        assert!(matches!(open(alone, config(500)), Err(OpenError::Damaged { .. })), "older ones are gone");
+        assert!(
+            matches!(open(alone, config(500)), Err(OpenError::Damaged { .. })),
+            "the older segments are missing"
+        );
     }
 }
 
@@ -419,7 +430,8 @@ fn another_replicas_journal_is_refused() {
         Identity { key: Digest::of(b"other"), ..own.identity },
         Identity { cluster: Digest::of(b"other"), ..own.identity },
     ] {
-        let error = open(disk.copy(), JournalConfig { identity, ..own }).expect_err("it is not ours");
+        let error = open(disk.copy(), JournalConfig { identity, ..own })
+            .expect_err("the journal belongs to another replica or cluster");
         assert!(matches!(error, OpenError::Foreign { .. }), "{error}");
     }
 }
@@ -446,7 +458,7 @@ fn after_a_failed_write_or_sync_nothing_succeeds() {
         let failed = journal.append(2, b"second").and_then(|_| journal.sync());
         let full = JournalError::Failed(DiskError::Full { name: FIRST.to_owned() });
         assert_eq!(failed, Err(full.clone()), "the operation that fails");
-        assert_eq!(journal.sync(), Err(full.clone()), "a sync that the disk would do");
+        assert_eq!(journal.sync(), Err(full.clone()), "a sync fails even though the disk works again");
         assert_eq!(journal.append(3, b"third").err(), Some(full.clone()));
         assert_eq!(journal.read(location).err(), Some(full));
         assert!(journal.is_dirty());

@@ -8,9 +8,9 @@ use quorate_disk::{Disk as _, FileDisk, FileDiskError};
 
 #[test]
 fn a_journal_in_files_is_there_after_its_owner_was_killed() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let path = folder.path().join("a").join("journal");
-    let disk = FileDisk::open(&path).expect("the folder is created");
+    let disk = FileDisk::open(&path).expect("the directory is created");
     let (mut journal, ..) = open(disk, config(1000)).expect("a new journal");
     for index in 1..=20 {
         journal.append(entry(index).0, &entry(index).1).expect("the disk works");
@@ -20,13 +20,17 @@ fn a_journal_in_files_is_there_after_its_owner_was_killed() {
     }
     drop(journal);
     let last = fs::read_dir(&path)
-        .expect("the folder is there")
-        .map(|item| item.expect("it is readable").path())
+        .expect("the directory exists")
+        .map(|item| item.expect("the directory is readable").path())
         .filter(|path| path.extension().is_some_and(|extension| extension == "journal"))
         .max()
         .expect("there are segments");
-    let torn = fs::metadata(&last).expect("it is there").len() - 3;
-    fs::OpenOptions::new().write(true).open(&last).and_then(|file| file.set_len(torn)).expect("it is cut");
+    let torn = fs::metadata(&last).expect("the segment exists").len() - 3;
+    fs::OpenOptions::new()
+        .write(true)
+        .open(&last)
+        .and_then(|file| file.set_len(torn))
+        .expect("the segment is truncated");
     let disk = FileDisk::open(&path).expect("the lock is free again");
     let (mut journal, found, recovery) = open(disk, config(1000)).expect("a torn tail is cut off");
     assert_eq!(found, (1..=19).map(entry).collect::<Vec<_>>());
@@ -36,13 +40,13 @@ fn a_journal_in_files_is_there_after_its_owner_was_killed() {
     assert_eq!(journal.read(location), Ok((7, b"more".to_vec())));
     drop(journal);
     let (_, found, recovery) =
-        open(FileDisk::open(&path).expect("the lock is free"), config(1000)).expect("the journal is sound");
+        open(FileDisk::open(&path).expect("the lock is free"), config(1000)).expect("the journal is intact");
     assert_eq!((found.len(), recovery.torn), (20, None));
 }
 
 #[test]
 fn large_entries_between_small_ones_are_read_back_at_once_and_after_a_restart() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let opened = || open(FileDisk::open(folder.path()).expect("the lock is free"), config(1 << 20));
     let (mut journal, ..) = opened().expect("a new journal");
     let lengths = [400_000, 70, 300_001, 262_144, 3, 200_000, 150_000];
@@ -53,33 +57,33 @@ fn large_entries_between_small_ones_are_read_back_at_once_and_after_a_restart() 
         assert!(journal.read(location) == Ok((*kind, bytes.clone())), "entry {kind}");
     }
     drop(journal);
-    let (_, found, recovery) = opened().expect("the journal is sound");
+    let (_, found, recovery) = opened().expect("the journal is intact");
     assert!(found == entries && recovery.torn.is_none());
 }
 
 #[test]
 fn a_folder_is_not_opened_twice() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let first = FileDisk::open(folder.path()).expect("nobody has it open");
-    let error = FileDisk::open(folder.path()).expect_err("it is open");
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let first = FileDisk::open(folder.path()).expect("the directory is not locked");
+    let error = FileDisk::open(folder.path()).expect_err("the directory is already open");
     assert!(matches!(&error, FileDiskError::InUse { path } if path == folder.path()), "{error}");
     assert!(error.to_string().contains("in use by another process"), "{error}");
     drop(first);
-    FileDisk::open(folder.path()).expect("nobody has it open any more");
+    FileDisk::open(folder.path()).expect("the lock was released");
 }
 
 #[test]
 fn a_folder_that_cannot_be_used_is_named() {
     let file = tempfile::NamedTempFile::new().expect("a temporary file");
     let path = file.path().join("journal");
-    let error = FileDisk::open(&path).expect_err("a file is not a folder");
+    let error = FileDisk::open(&path).expect_err("a file is not a directory");
     assert!(error.to_string().contains(&path.display().to_string()), "{error}");
 }
 
 #[test]
 fn disk_operations_on_files_that_do_not_fit_are_errors() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let mut disk = FileDisk::open(folder.path()).expect("nobody has it open");
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let mut disk = FileDisk::open(folder.path()).expect("the directory is not locked");
     assert!(disk.append("absent", b"x").is_err());
     disk.create("present").expect("the name is free");
     assert!(disk.create("present").is_err());
@@ -97,10 +101,10 @@ fn disk_operations_on_files_that_do_not_fit_are_errors() {
 
 #[test]
 fn a_file_longer_than_any_segment_is_refused_unread() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let file = fs::File::create(folder.path().join("0000000000000001.journal")).expect("it is created");
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let file = fs::File::create(folder.path().join("0000000000000001.journal")).expect("the file is created");
     file.set_len(SEGMENT_BYTES + 1).expect("a sparse file");
-    let disk = FileDisk::open(folder.path()).expect("nobody has it open");
-    let error = open(disk, config(SEGMENT_BYTES)).expect_err("no segment is that long");
+    let disk = FileDisk::open(folder.path()).expect("the directory is not locked");
+    let error = open(disk, config(SEGMENT_BYTES)).expect_err("the file exceeds the maximum segment size");
     assert!(matches!(error, OpenError::Damaged { .. }), "{error}");
 }

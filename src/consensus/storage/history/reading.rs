@@ -29,10 +29,10 @@ pub enum HistoryError {
     #[error(transparent)]
     Records(#[from] RecoveryError),
     /// An entry has an unknown kind or encoding.
-    #[error("it holds an entry that this version does not know")]
+    #[error("the journal contains an entry that this version does not recognize")]
     UnknownEntry,
     /// The first segments are missing, and no complete checkpoint record replaces them.
-    #[error("it does not begin at the first block and holds no whole checkpoint to begin at")]
+    #[error("the journal lacks its first segments and holds no whole checkpoint to begin at")]
     NoBeginning,
     /// A checkpoint record cannot be read back.
     #[error(transparent)]

@@ -73,7 +73,11 @@ impl Replica {
         };
         if let Some(base) = base {
             let height = base.checkpoint.height();
-            assert_eq!(base.snapshot.id(), seen.states[&height], "the state that was named at {height}");
+            assert_eq!(
+                base.snapshot.id(),
+                seen.states[&height],
+                "the snapshot must match the state staged at {height}"
+            );
             assert!(base.checkpoint.verify(&config().committee).is_ok());
             (replica.height, replica.state) = (height, base.snapshot.to_bytes());
         }
@@ -100,7 +104,7 @@ impl Replica {
 
     fn submit(&mut self, number: u64, seen: &mut Seen) -> Result<(), Failed> {
         let command = Command::new(number.to_le_bytes().to_vec(), Vec::new()).expect("small");
-        self.core.handle(Millis::ZERO, Input::Submit(command)).expect("room");
+        self.core.handle(Millis::ZERO, Input::Submit(command)).expect("the mempool has capacity");
         self.carry_out(seen)
     }
 
@@ -132,7 +136,7 @@ impl Replica {
                     }
                 }
                 Output::Stable { checkpoint, restated, reload } => {
-                    assert!(!reload, "its state is the certified one");
+                    assert!(!reload, "the local state matches the certified state");
                     let began = self.disk.operations();
                     self.history.stable(checkpoint, &restated).map_err(|_| Failed)?;
                     seen.bases.push(began..self.disk.operations());
@@ -141,7 +145,7 @@ impl Replica {
                 | Output::Diverged { .. }
                 | Output::Install { .. }
                 | Output::ServeFromJournal { .. }
-                | Output::ServeChunks { .. } => panic!("it has no peers"),
+                | Output::ServeChunks { .. } => panic!("a single replica has no peers"),
             }
         }
         Ok(())
@@ -155,7 +159,7 @@ impl Replica {
         let installed = Height::ZERO;
         let state = Input::StateAt { height: self.height, snapshot: snapshot.id(), installed };
         self.history.name_state(self.height, snapshot, self.notes.clone());
-        self.core.handle(Millis::ZERO, state).expect("no bad input");
+        self.core.handle(Millis::ZERO, state).expect("the input is valid");
     }
 
     fn sync(&mut self) -> Result<(), Failed> {
@@ -207,7 +211,7 @@ fn a_crash_at_any_point_of_writing_a_base_and_removing_older_ones_loses_nothing(
             assert!(again.is_ok(), "after {fails_after} operations: {:?}", again.err());
         }
     }
-    assert!(refused_between > 100, "the disk failed where it should: {refused_between}");
+    assert!(refused_between > 100, "too few runs hit the injected disk failure: {refused_between}");
 }
 
 #[test]
@@ -244,16 +248,16 @@ fn what_is_kept_does_not_grow_with_the_number_of_blocks() {
     }
     let Kept { blocks, bases, held: _, notes, segments } = replica.history.kept();
     let interval = usize::try_from(INTERVAL).expect("small");
-    assert!(blocks <= 3 * interval && bases == 2, "{blocks} blocks, {bases} bases");
+    assert!(blocks <= 3 * interval && bases == 2, "{blocks} blocks, {bases} checkpoint records");
     assert!(notes <= RESTATED + 2 * interval, "{notes} notes");
     // The state itself grows, so its chunks need a few more segments.
     assert!(segments <= early.segments + 400 * 8 * 8 / 2_000 * 2, "{segments} after {}", early.segments);
     drop(replica);
-    let mut replica = Replica::open(&disk, &mut seen).expect("the journal is sound");
+    let mut replica = Replica::open(&disk, &mut seen).expect("the journal is intact");
     let (_, _, recovered) = {
         replica.sync().expect("the disk works");
         drop(replica);
-        History::open(disk, journal(SEGMENT_BYTES), config()).expect("the journal is sound")
+        History::open(disk, journal(SEGMENT_BYTES), config()).expect("the journal is intact")
     };
     assert!(recovered.blocks.len() <= 2 * interval, "{} blocks are read back", recovered.blocks.len());
 }
@@ -271,20 +275,20 @@ fn blocks_that_the_application_needs_stay_within_the_bound() {
     for number in 1..=16 {
         replica.submit(number, &mut seen).expect("the disk works");
     }
-    assert_eq!(readable(&replica, 5), Ok(Some(6)), "it is needed");
-    assert_eq!(readable(&replica, 0), Err(INTERVAL), "nobody needs the beginning");
+    assert_eq!(readable(&replica, 5), Ok(Some(6)), "the application still needs block 6");
+    assert_eq!(readable(&replica, 0), Err(INTERVAL), "the first blocks are not needed and were pruned");
     let past = 17 + INTERVAL * (MAX_KEPT_CHECKPOINTS as u64 + 2);
     for number in 17..past {
         replica.submit(number, &mut seen).expect("the disk works");
         assert!(replica.history.kept().bases <= MAX_KEPT_CHECKPOINTS);
     }
-    assert!(readable(&replica, 5).is_err(), "past the bound it goes");
+    assert!(readable(&replica, 5).is_err(), "needed blocks are pruned once the limit is exceeded");
     assert_eq!(replica.history.kept().bases, MAX_KEPT_CHECKPOINTS);
     for number in past..past + 10 {
         replica.history.keep_above(replica.height);
         replica.submit(number, &mut seen).expect("the disk works");
     }
-    assert_eq!(replica.history.kept().bases, 2, "what was applied is let go");
+    assert_eq!(replica.history.kept().bases, 2, "applied blocks are pruned");
 }
 
 #[test]
@@ -295,14 +299,15 @@ fn who_asks_for_what_is_gone_is_told_where_to_begin() {
     let older = Height::new(newest.number() - INTERVAL);
     let request = |above: Height| BlockRequest { target: Digest::ZERO, target_height: replica.height, above };
     let Ok(PeerAnswer::Gone(gone)) = replica.history.answer(&request(Height::ZERO)) else {
-        panic!("the beginning is gone")
+        panic!("the first blocks should have been pruned")
     };
     assert_eq!(gone.checkpoint.height(), newest);
     assert_eq!(gone.asked, Asked::Blocks(request(Height::ZERO)));
     assert!(matches!(replica.history.answer(&request(older)), Ok(PeerAnswer::Blocks(_))));
     for (asked, given) in [(newest, newest), (replica.height, newest), (older, older), (Height::ZERO, older)]
     {
-        let base = replica.history.base_for(asked).expect("the disk works").expect("there is one");
+        let base =
+            replica.history.base_for(asked).expect("the disk works").expect("a checkpoint record exists");
         assert_eq!(base.checkpoint.height(), given, "asked for {asked}");
         assert_eq!(base.snapshot.id(), seen.states[&given]);
     }
@@ -312,15 +317,22 @@ fn who_asks_for_what_is_gone_is_told_where_to_begin() {
 fn the_state_of_a_base_is_given_again_and_what_was_named_above_it_is_forgotten() {
     let (disk, mut seen) = (MemoryDisk::default(), Seen::default());
     let mut replica = run(&disk, &mut seen, 0..20).expect("the disk works");
-    let (height, state) =
-        seen.states.last_key_value().map(|(height, state)| (*height, *state)).expect("some");
+    let (height, state) = seen
+        .states
+        .last_key_value()
+        .map(|(height, state)| (*height, *state))
+        .expect("a checkpoint was taken");
     // Stage a later checkpoint that has no certificate yet.
     let above = Height::new(height.number() + INTERVAL);
     let named = Snapshot::of(b"named before").expect("small");
     replica.history.name_state(above, named, Vec::new());
-    assert_eq!(replica.history.reload(above).expect("the disk works"), None, "there is no base");
+    assert_eq!(
+        replica.history.reload(above).expect("the disk works"),
+        None,
+        "there is no checkpoint record at that height"
+    );
     assert_eq!(replica.history.named.len(), 1);
-    let again = replica.history.reload(height).expect("the disk works").expect("there is a base");
+    let again = replica.history.reload(height).expect("the disk works").expect("a checkpoint record exists");
     assert_eq!((again.id(), replica.history.named.len()), (state, 0));
 }
 
@@ -340,7 +352,8 @@ fn no_base_holds_another_state_than_the_certified_one() {
 fn a_state_that_a_peer_takes_stays_while_it_takes_it_up_to_the_bound() {
     let (disk, mut seen) = (MemoryDisk::default(), Seen::default());
     let mut replica = run(&disk, &mut seen, 0..20).expect("the disk works");
-    let taken = replica.history.base_for(Height::ZERO).expect("the disk works").expect("there is one");
+    let taken =
+        replica.history.base_for(Height::ZERO).expect("the disk works").expect("a checkpoint record exists");
     let (height, root) = (taken.checkpoint.height(), taken.checkpoint.checkpoint().state.root());
     let ask = |replica: &mut Replica| {
         replica.history.chunks(&ChunkRequest { height, root, first: 0 }).expect("the disk works")
@@ -361,12 +374,16 @@ fn a_state_that_a_peer_takes_stays_while_it_takes_it_up_to_the_bound() {
     }
     assert!(matches!(ask(&mut replica), PeerAnswer::Chunks(_)));
     let kept = next_checkpoint(&mut replica);
-    assert_eq!((kept.bases, kept.held), (2, 0), "past the bound it goes, and nobody asked for the next ones");
-    let PeerAnswer::Gone(gone) = ask(&mut replica) else { panic!("it is gone") };
+    assert_eq!(
+        (kept.bases, kept.held),
+        (2, 0),
+        "the snapshot is pruned at the limit, along with the later ones that no peer requested"
+    );
+    let PeerAnswer::Gone(gone) = ask(&mut replica) else { panic!("the snapshot should have been pruned") };
     assert_eq!(gone.asked, Asked::Chunks(ChunkRequest { height, root, first: 0 }));
     assert!(gone.checkpoint.height() > height);
     next_checkpoint(&mut replica);
-    assert_eq!(replica.history.kept().bases, 2, "what nobody takes goes at once");
+    assert_eq!(replica.history.kept().bases, 2, "a snapshot that no peer downloads is pruned immediately");
 }
 
 #[test]
@@ -378,12 +395,14 @@ fn a_journal_that_lost_its_first_segments_is_taken_only_with_a_whole_base() {
     for name in &names[..names.len() - 1] {
         disk.delete(name);
         match Replica::open(&disk.copy(), &mut seen) {
-            Ok(_) => assert!(is_whole, "the newest base was cut before"),
+            Ok(_) => {
+                assert!(is_whole, "the journal opened although its newest checkpoint record is incomplete")
+            }
             Err(HistoryError::NoBeginning) => is_whole = false,
             Err(error) => panic!("{error}"),
         }
     }
-    assert!(!is_whole, "the newest base spans several segments");
+    assert!(!is_whole, "the newest checkpoint record spans several segments");
     let disk = MemoryDisk::default();
     let (mut history, ..) = History::open(disk.clone(), journal(300), config()).expect("a new journal");
     for height in 1..20 {
@@ -399,9 +418,9 @@ fn a_journal_that_lost_its_first_segments_is_taken_only_with_a_whole_base() {
 fn a_replica_whose_old_segments_cannot_be_removed_goes_on_and_removes_them_later() {
     let (disk, mut seen) = (MemoryDisk::default(), Seen::default());
     disk.keep_all(true);
-    let mut replica = run(&disk, &mut seen, 0..30).expect("the disk works but for removals");
+    let mut replica = run(&disk, &mut seen, 0..30).expect("the disk works except for removals");
     let (times, error) = replica.history.failed_removals().expect("there was something to remove");
-    assert!(*times > 3, "each base tries it again: {times}");
+    assert!(*times > 3, "each checkpoint should retry the removal: {times}");
     assert!(error.to_string().contains("0000000000000001.journal"), "{error}");
     let kept = replica.history.kept();
     assert_eq!(kept.bases, 2);
@@ -420,7 +439,11 @@ fn a_replica_whose_old_segments_cannot_be_removed_goes_on_and_removes_them_later
 fn given() -> (Base, Restated) {
     let (disk, mut seen) = (MemoryDisk::default(), Seen::default());
     let replica = run(&disk, &mut seen, 0..30).expect("the disk works");
-    let base = replica.history.base_for(replica.height).expect("the disk works").expect("there is one");
+    let base = replica
+        .history
+        .base_for(replica.height)
+        .expect("the disk works")
+        .expect("a checkpoint record exists");
     let safety = HotStuffSafety {
         vote: None,
         timeout: None,
@@ -483,28 +506,35 @@ fn a_base_lowers_nothing_that_was_signed_and_a_later_record_stands_above_it() {
     replica.history.install(base.checkpoint.clone(), &base.snapshot, &restated).expect("the disk works");
     drop(replica);
     let (mut history, core, _) =
-        History::open(disk.clone(), journal(SEGMENT_BYTES), config()).expect("sound");
-    assert_eq!(core.signed_view(), signed, "the base names no vote");
+        History::open(disk.clone(), journal(SEGMENT_BYTES), config()).expect("the journal is intact");
+    assert_eq!(
+        core.signed_view(),
+        signed,
+        "a checkpoint record without a vote must not lower the signed view"
+    );
     assert!(core.high_qc().get().view >= locked.max(base.checkpoint.qc.view));
     let later = View::new(1_000_000);
     history.append(&Record::Forgotten(later)).expect("the disk works");
     history.sync().expect("the disk works");
     drop(history);
-    let (_, core, _) = History::open(disk, journal(SEGMENT_BYTES), config()).expect("sound");
-    assert_eq!(core.forgotten(), Some(later), "silence outlives a restart");
+    let (_, core, _) = History::open(disk, journal(SEGMENT_BYTES), config()).expect("the journal is intact");
+    assert_eq!(core.forgotten(), Some(later), "the forgotten view survives a restart");
 }
 
 /// The `Forgotten` record is pruned with the old segments, so the checkpoint record must preserve it.
 #[test]
 fn a_base_keeps_that_the_journal_was_lost() {
     let disk = MemoryDisk::default();
-    let (mut history, ..) = History::open(disk.clone(), journal(SEGMENT_BYTES), config()).expect("new");
+    let (mut history, ..) =
+        History::open(disk.clone(), journal(SEGMENT_BYTES), config()).expect("a new journal");
     let (base, mut restated) = given();
-    let RestatedSafety::HotStuff(safety) = &mut restated.safety else { panic!("HotStuff") };
+    let RestatedSafety::HotStuff(safety) = &mut restated.safety else {
+        panic!("expected HotStuff safety state")
+    };
     safety.forgotten = Some(View::new(7));
     history.install(base.checkpoint, &base.snapshot, &restated).expect("the disk works");
     drop(history);
-    let (_, core, _) = History::open(disk, journal(SEGMENT_BYTES), config()).expect("sound");
+    let (_, core, _) = History::open(disk, journal(SEGMENT_BYTES), config()).expect("the journal is intact");
     assert_eq!(core.forgotten(), Some(View::new(7)));
 }
 
@@ -517,15 +547,17 @@ fn after_a_gap_the_log_is_followed_from_a_base_whose_blocks_go_on_without_one() 
     let height = base.checkpoint.height();
     let follow = |history: &History<MemoryDisk>| {
         for stored in [Height::ZERO, Height::new(5), replica.height, height] {
-            let begun =
-                history.base_for(stored).expect("the disk works").expect("the beginning is below the gap");
+            let begun = history
+                .base_for(stored)
+                .expect("the disk works")
+                .expect("a checkpoint is needed because the first blocks are below the gap");
             assert_eq!(begun.checkpoint.height(), height, "stored {stored}");
             assert!(history.blocks_above(height).is_ok());
         }
     };
     follow(&replica.history);
     drop(replica.history);
-    let (history, ..) = History::open(disk, journal(SEGMENT_BYTES), config()).expect("sound");
+    let (history, ..) = History::open(disk, journal(SEGMENT_BYTES), config()).expect("the journal is intact");
     follow(&history);
 }
 
@@ -534,7 +566,8 @@ fn a_note_that_came_after_two_states_were_named_stands_in_the_base_of_either() {
     let (given, restated) = given();
     for second_follows in [false, true] {
         let disk = MemoryDisk::default();
-        let (mut history, ..) = History::open(disk.clone(), journal(SEGMENT_BYTES), config()).expect("new");
+        let (mut history, ..) =
+            History::open(disk.clone(), journal(SEGMENT_BYTES), config()).expect("a new journal");
         history.install(given.checkpoint.clone(), &given.snapshot, &restated).expect("the disk works");
         let (first, second) = (given.checkpoint.height(), given.checkpoint.height().next());
         history.note(&note(1)).expect("the disk works");
@@ -547,12 +580,13 @@ fn a_note_that_came_after_two_states_were_named_stands_in_the_base_of_either() {
         let mut expected: Vec<_> = (0..=4).map(note).collect();
         if second_follows {
             // Do what `stable` does when a certificate for that height arrives.
-            let named = history.named.pop_front().expect("it still waits");
+            let named = history.named.pop_front().expect("the second snapshot is still staged");
             assert_eq!(history.write_base(given.checkpoint.clone(), &named, &restated), Ok(true));
             expected.drain(..2);
         }
         drop(history);
-        let (_, _, recovered) = History::open(disk, journal(SEGMENT_BYTES), config()).expect("sound");
+        let (_, _, recovered) =
+            History::open(disk, journal(SEGMENT_BYTES), config()).expect("the journal is intact");
         assert_eq!(recovered.notes, expected);
     }
 }

@@ -43,7 +43,7 @@ impl Fleet {
 
     fn newest_plan(&self, dag: &str) -> Plan {
         let mut plans = self.state().newest_plans().map(|plan| plan.document());
-        plans.find(|plan| plan.target == id(dag)).expect("it has one").clone()
+        plans.find(|plan| plan.target == id(dag)).expect("the DAG has a plan").clone()
     }
 
     fn observation(&mut self, dag: &str, found: Found) -> Observation {
@@ -134,7 +134,11 @@ fn the_state_that_an_unanswered_plan_asks_for_is_no_manual_change() {
 fn a_dag_that_a_person_has_resumed_is_paused_again_only_for_new_failures() {
     let mut fleet = Fleet::of(&genesis(&quick(""), "a"));
     assert_eq!(fleet.fail(&[("a", 3)]), paused("a"));
-    assert_eq!(fleet.fail(&[("a", 4)]), NONE, "tasks that were running still fail");
+    assert_eq!(
+        fleet.fail(&[("tasks that were already running still fail", 4)]),
+        NONE,
+        "tasks that were running still fail"
+    );
     fleet.observe("a", RUNNING);
     fleet.rest(9);
     assert_eq!(fleet.fail(&[("a", 2)]), NONE);

@@ -95,7 +95,7 @@ fn too_many_buckets_become_wider_and_lose_no_value() {
 fn buckets_that_break_the_invariant_cannot_be_read() {
     let good = positive(3, 10, &[1, 2]).expect("they are buckets");
     let bytes = borsh::to_vec(&good).expect("memory can be written");
-    assert_eq!(borsh::from_slice::<Buckets>(&bytes).expect("it was written so"), good);
+    assert_eq!(borsh::from_slice::<Buckets>(&bytes).expect("the bytes were just encoded"), good);
     for buckets in [
         Buckets { scale: 30, ..good.clone() },
         Buckets { positive: vec![(2, 1), (1, 1)], ..good.clone() },

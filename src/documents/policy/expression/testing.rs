@@ -75,7 +75,7 @@ fn any_condition() -> impl Strategy<Value = Vec<Step>> {
 /// Generates a valid expression that reads all three series, in addition to its random steps.
 pub fn any_expression() -> impl Strategy<Value = Expression> {
     let reads = |input| vec![Step::Input(input), Step::Number(whole(3)), Step::Compare(Comparison::AtLeast)];
-    any_condition().prop_filter_map("an expression that is refused", move |steps| {
+    any_condition().prop_filter_map("the generated expression is invalid", move |steps| {
         let steps = [reads(0), reads(1), reads(2), vec![Step::All(3)], steps, vec![Step::Any(2)]].concat();
         Expression::new(names(&["a", "b", "c"]), steps).ok()
     })

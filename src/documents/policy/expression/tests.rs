@@ -29,7 +29,7 @@ fn starved() -> Expression {
         Step::Not,
         Step::All(3),
     ];
-    Expression::new(names(&["backlog", "done", "started"]), steps).expect("it is one")
+    Expression::new(names(&["backlog", "done", "started"]), steps).expect("the expression is valid")
 }
 
 #[test]
@@ -38,9 +38,19 @@ fn a_condition_holds_for_every_choice_of_points_for_some_or_for_none() {
     let condition = Value::Condition;
     let rows = [
         ("all parts hold", [between(37, 40), between(1, 2), between(9, 9)], Some(none), condition(every)),
-        ("one for some", [between(15, 40), between(1, 2), between(9, 9)], Some(none), condition(some)),
-        ("a ratio for some", [between(37, 40), between(4, 5), between(9, 9)], Some(none), condition(some)),
-        ("one for none", [between(20, 20), between(1, 2), between(9, 9)], Some(none), condition(none)),
+        (
+            "one part is true for some values",
+            [between(15, 40), between(1, 2), between(9, 9)],
+            Some(none),
+            condition(some),
+        ),
+        (
+            "the ratio check is true for some values",
+            [between(37, 40), between(4, 5), between(9, 9)],
+            Some(none),
+            condition(some),
+        ),
+        ("one part is false", [between(20, 20), between(1, 2), between(9, 9)], Some(none), condition(none)),
         (
             "another policy found it",
             [between(37, 40), between(1, 2), between(9, 9)],
@@ -48,20 +58,20 @@ fn a_condition_holds_for_every_choice_of_points_for_some_or_for_none() {
             condition(none),
         ),
         (
-            "another's finding is disputed",
+            "the other policy's finding is disputed",
             [between(37, 40), between(1, 2), between(9, 9)],
             Some(some),
             condition(some),
         ),
         (
-            "another's is unconfirmed",
+            "the other policy's finding is unconfirmed",
             [between(37, 40), between(1, 2), between(9, 9)],
             None,
             Value::Unknown(8),
         ),
         ("a series is missing", [between(37, 40), None, between(9, 9)], Some(none), Value::Unknown(3)),
         (
-            "it is missing, and decides nothing",
+            "a series is missing but does not affect the result",
             [between(1, 2), None, between(9, 9)],
             Some(none),
             condition(none),
@@ -85,7 +95,7 @@ fn the_text_of_an_expression_needs_no_more_parentheses_than_it_has() {
     let steps =
         vec![one(), one(), one(), Step::Subtract, Step::Subtract, one(), Step::Negate, Step::Multiply];
     let steps = [steps, vec![Step::Number(whole(-2)), Step::Compare(Comparison::AtMost), Step::Not]].concat();
-    let expression = Expression::new(names(&["x"]), steps).expect("it is one");
+    let expression = Expression::new(names(&["x"]), steps).expect("the expression is valid");
     assert_eq!(expression.text(), "!((x - (x - x)) * -x <= -2)");
 }
 
@@ -114,14 +124,14 @@ fn what_is_no_expression_is_refused_at_its_step() {
             "a condition is",
         ),
         ("too few operands", &["x"], vec![x(), more()], 1, "too few operands"),
-        ("two of them", &["x"], vec![x(), five(), more(), x(), five(), more()], 5, "not one expression"),
-        ("nothing", &[], vec![], 0, "not one expression"),
-        ("always", &["x"], vec![x(), Step::Absolute, Step::Number(whole(-1)), more()], 3, "holds whatever"),
-        ("never", &["x"], vec![five(), five(), more(), x(), five(), more(), Step::Any(2)], 2, "never holds"),
+        ("two of them", &["x"], vec![x(), five(), more(), x(), five(), more()], 5, "exactly one expression"),
+        ("nothing", &[], vec![], 0, "exactly one expression"),
+        ("always", &["x"], vec![x(), Step::Absolute, Step::Number(whole(-1)), more()], 3, "always true"),
+        ("never", &["x"], vec![five(), five(), more(), x(), five(), more(), Step::Any(2)], 2, "never true"),
         ("by zero", &["x"], vec![x(), zero(), Step::Divide, five(), more()], 2, "divides by zero"),
-        ("an unknown series", &["x"], vec![Step::Input(1), five(), more()], 0, "no name for"),
-        ("not in order", &["x", "y"], vec![Step::Input(1), x(), more()], 0, "no name for"),
-        ("an unread one", &["x", "y"], vec![x(), five(), more()], 2, "named and not read"),
+        ("an unknown series", &["x"], vec![Step::Input(1), five(), more()], 0, "unnamed or out of order"),
+        ("not in order", &["x", "y"], vec![Step::Input(1), x(), more()], 0, "unnamed or out of order"),
+        ("an unread one", &["x", "y"], vec![x(), five(), more()], 2, "declared but not used"),
         ("a bad name", &["x y"], vec![x(), five(), more()], 2, "letters, digits"),
         ("minus a number", &["x"], vec![x(), five(), Step::Negate, more()], 2, "one step"),
         (
@@ -129,7 +139,7 @@ fn what_is_no_expression_is_refused_at_its_step() {
             &["x"],
             [x(), five(), more()].into_iter().cycle().take(9).chain([Step::All(2), Step::All(2)]).collect(),
             10,
-            "joined alike",
+            "a chain of",
         ),
         ("digits", &["x"], vec![x(), Step::Number(Quantity::from_nanos(1 << 70)), more()], 1, "18 digits"),
         ("too long", &["x"], vec![x(); 129], 128, "at most 128 parts"),

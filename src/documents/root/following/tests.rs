@@ -24,7 +24,7 @@ fn owners_of_both_epochs_begin_the_next_one() {
     assert_eq!(committee.root(), Digest::of(&root.to_bytes()));
     assert_eq!(
         follow(&root, &owners[..2]).err(),
-        Some(RootError::TooFewOwners { whose: "the present", got: 2, needed: 3 })
+        Some(RootError::TooFewOwners { whose: "the current", got: 2, needed: 3 })
     );
 }
 
@@ -44,13 +44,15 @@ fn an_owner_who_leaves_and_one_who_comes_each_count_where_they_are_owners() {
     assert_eq!(signed(&[first, second, leaver, &newcomer]), Ok(()));
     let too_few = |whose| Err(RootError::TooFewOwners { whose, got: 2, needed: 3 });
     assert_eq!(signed(&[first, second, leaver]), too_few("the next root's"));
-    assert_eq!(signed(&[first, second, &newcomer]), too_few("the present"));
+    assert_eq!(signed(&[first, second, &newcomer]), too_few("the current"));
 
     // The owners sign one at a time, as when they pass the file around.
     let (before, mut envelope) = (verified_root(), None::<Envelope>);
     for key in [leaver, &newcomer, first, second] {
-        envelope =
-            Some(root.sign_after(before.before(), envelope.as_ref(), key).expect("an owner of either"));
+        envelope = Some(
+            root.sign_after(before.before(), envelope.as_ref(), key)
+                .expect("the key belongs to an owner of one of the two roots"),
+        );
     }
     let envelope = envelope.expect("four have signed").to_json();
     assert!(VerifiedRoot::following(before.before(), &envelope).is_ok());
@@ -64,7 +66,7 @@ fn a_root_that_leaves_an_epoch_out_or_follows_another_one_is_refused_though_sign
     let expected = Epoch::new(2);
     let cases: [(&str, Change, Option<RootError>); 9] = [
         (
-            "an epoch left out",
+            "a skipped epoch",
             |root| root.epoch = Epoch::new(3),
             Some(RootError::NotTheNextEpoch { got: Epoch::new(3), expected }),
         ),
@@ -77,8 +79,8 @@ fn a_root_that_leaves_an_epoch_out_or_follows_another_one_is_refused_though_sign
         ("another predecessor", |root| root.prev = Digest::of(b"x"), Some(RootError::OtherPredecessor)),
         ("another genesis", |root| root.genesis = Digest::of(b"x"), Some(RootError::OtherPredecessor)),
         ("the form of a first root", |root| root.v = 1, None),
-        ("a replica that nobody can reach", |root| root.replicas[2].address = None, None),
-        ("an address that is none", |root| root.replicas[2].address = Some("here".to_owned()), None),
+        ("a replica without an address", |root| root.replicas[2].address = None, None),
+        ("an invalid address", |root| root.replicas[2].address = Some("here".to_owned()), None),
         ("a threshold above the owners", |root| root.owner_threshold = 5, None),
     ];
     for (what, change, error) in cases {
@@ -95,7 +97,7 @@ fn roots_are_walked_one_by_one_and_each_epoch_keeps_its_own() {
     let second = next_root();
     let envelope = seal(ROOT_TYPE, second.to_bytes(), &owner_keys());
     roots.follow(&envelope).expect("it follows the first");
-    assert!(roots.follow(&envelope).is_err(), "it follows the first, and not itself");
+    assert!(roots.follow(&envelope).is_err(), "the same root cannot be appended twice");
     let third = Root { epoch: Epoch::new(3), prev: roots.newest().committee().root(), ..second };
     roots.follow(&seal(ROOT_TYPE, third.to_bytes(), &owner_keys())).expect("it follows the second");
     let epochs: Vec<u64> = roots.committees().map(|committee| committee.epoch().number()).collect();

@@ -165,8 +165,14 @@ fn rule_10_a_head_of_another_epoch_is_told_from_one_that_nobody_signed() {
     let ahead = Head { epoch: two, ..old.clone() };
     assert_eq!(refused(&first, &ahead, 0), HeadRefusal::OtherEpoch { got: two, newest: one });
     assert_eq!(refused(&second, &old, 3), HeadRefusal::OtherEpoch { got: one, newest: two });
-    assert!(matches!(refused(&second, &old, 2), HeadRefusal::NotCertified(_)), "nobody signed it then");
-    assert!(matches!(refused(&second, &ahead, 2), HeadRefusal::NotCertified(_)), "nobody signed it now");
+    assert!(
+        matches!(refused(&second, &old, 2), HeadRefusal::NotCertified(_)),
+        "it lacks a quorum of the old epoch"
+    );
+    assert!(
+        matches!(refused(&second, &ahead, 2), HeadRefusal::NotCertified(_)),
+        "it lacks a quorum of the current epoch"
+    );
 }
 
 #[test]
@@ -219,7 +225,11 @@ fn rule_3_a_stale_head_takes_an_applied_plan_back_only_when_the_plan_says_so() {
     let found = |state| Case { observed: Some(state), ..late(state_with(&plan(), applied())) }.step();
     let already = Step::AlreadyBack { plan: Box::new(certified_plan(&plan())), state: slots(3) };
     assert_eq!(found(slots(3)), already);
-    assert_eq!(found(slots(9)), refused(&plan(), Refusal::Precondition), "somebody has moved the target on");
+    assert_eq!(
+        found(slots(9)),
+        refused(&plan(), Refusal::Precondition),
+        "something else has changed the target"
+    );
     let refused = Progress::Done { outcome: Outcome::Refused { why: Refusal::Expired } };
     let reverted = Progress::Done { outcome: Outcome::Reverted {} };
     for progress in [refused, reverted, Progress::Interrupted {}, Progress::RolledBack {}] {
@@ -454,7 +464,7 @@ fn rule_7_a_plan_keeps_the_limits_it_carries() {
 
 #[test]
 fn rule_7_numbers_choices_and_notices_keep_their_limits() {
-    let name = |name| ShortName::new(name).expect("it is one");
+    let name = |name| ShortName::new(name).expect("a valid name");
     let number = |value| DesiredState::Number { value };
     let chosen = |choice| DesiredState::Chosen { choice: name(choice) };
     let told = |policy| DesiredState::Told { policy: name(policy), since: UnixMillis::new(7) };
@@ -585,5 +595,8 @@ fn freshness_follows_the_number_and_not_the_arrival() {
     let mark = HeadMark::of(&certified_head(&head(9, Mode::Act)));
     let mut restarted = Freshness::start(Some(&mark), Millis::ZERO);
     restarted.notice(&certified_head(&head(9, Mode::Act)), Millis::from_secs(29));
-    assert!(restarted.is_stale(limit, Millis::new(30_001)), "a known head is no news after a restart");
+    assert!(
+        restarted.is_stale(limit, Millis::new(30_001)),
+        "a known head does not reset the timer after a restart"
+    );
 }

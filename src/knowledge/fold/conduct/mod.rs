@@ -387,21 +387,23 @@ impl Conduct {
         let require = |holds: bool, why: String| if holds { Ok(()) } else { Err(why) };
         let checked = match motion {
             Motion::Settings { settings } => settings.check(self.size).and_then(|()| {
-                require(*settings != self.settings, "these settings are in force already".to_owned())
+                require(*settings != self.settings, "these settings are already in effect".to_owned())
             }),
             Motion::Lift { replica } => record(replica).and_then(|record| {
                 require(
                     !record.is_full(),
-                    format!("{replica} has offended too often in this epoch: replace its key"),
+                    format!("{replica} has too many offences in this epoch: replace its key"),
                 )?;
                 require(
                     record.has_anything_to_lift(),
-                    format!("{replica} has its whole standing, and nothing to lift"),
+                    format!("{replica} has full standing and no responses to lift"),
                 )
             }),
             Motion::Quarantine { replica } => record(replica).and_then(|record| {
-                let why =
-                    format!("no quarantine is proposed for {replica}: only a lasting pattern proposes one");
+                let why = format!(
+                    "no quarantine is proposed for {replica}: one is proposed only after a persistent \
+                         pattern of misbehaviour"
+                );
                 require(record.responses.contains(&Response::QuarantineProposed), why) // COND-M3
             }),
             Motion::Drill { drill } => {
@@ -413,7 +415,7 @@ impl Conduct {
                     require(drill.replicas.iter().any(runs), why) // COND-M1
                 })
             }
-            Motion::EndDrill {} => require(self.drill().is_some(), "no drill runs".to_owned()),
+            Motion::EndDrill {} => require(self.drill().is_some(), "no drill is running".to_owned()),
         };
         checked.map_err(OperatorRefusal::Motion)
     }
@@ -423,11 +425,12 @@ impl Conduct {
         let is_faulty = |(_, record): &(_, &ReplicaRecord)| record.is_suspect() || !record.has_reported;
         match self.each().find(is_faulty) {
             _ if self.drill_pause > 0 => {
-                Err("another drill runs or has just ended; wait for nine windows after it".to_owned())
+                Err("another drill is running or ended recently; wait nine windows after it ends".to_owned())
             }
-            Some((replica, _)) => {
-                Err(format!("{replica} is suspect or missed the last window, and a drill needs all replicas"))
-            }
+            Some((replica, _)) => Err(format!(
+                "{replica} is suspect or missed the last window; a drill can start only when all \
+                     replicas are healthy"
+            )),
             None => Ok(()),
         }
     }

@@ -41,7 +41,7 @@ impl StandbyRoots {
         judge: impl FnOnce(Parties<'_>) -> Result<VerifiedRoot, RootRefusal>,
     ) -> Result<Standby, RootRefusal> {
         if self.waiting.len() >= MAX_STANDBY_ROOTS {
-            return Err(RootRefusal::Standby("as many wait as may"));
+            return Err(RootRefusal::Standby("the queue of standby roots is full"));
         }
         let not_verified = |error: RootError| RootRefusal::NotVerified(error.to_string());
         let last = self
@@ -63,11 +63,11 @@ impl StandbyRoots {
             || next.root().rules != Some(in_force.genesis.rules.number())
         {
             return Err(RootRefusal::Standby(
-                "it must have the same replicas and rules as the root before it",
+                "it must have the same replicas and rules as the previous root",
             ));
         }
         if committee.protocol() == before.committee.protocol() {
-            return Err(RootRefusal::Standby("it must bring another protocol than the root before it"));
+            return Err(RootRefusal::Standby("it must use a different protocol from the previous root"));
         }
         if committee.protocol() == Protocol::ChainedHotStuff {
             return Err(RootRefusal::Standby("no threat level recommends its protocol"));

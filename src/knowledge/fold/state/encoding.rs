@@ -99,14 +99,17 @@ impl State {
         let size = committee.size();
         let conduct = if genesis.rules.tracks_conduct() { read(bytes)? } else { Conduct::new(size) };
         let checks = [
-            (agreed.fits(size), "its times are not those of the committee"),
-            (windows.fits(size), "its open windows are not those of the committee"),
-            (memories.len() == genesis.indicators().count(), "it does not have a memory for each indicator"),
-            (memories.iter().all(IndicatorMemory::is_sound), "it remembers too many distances"),
-            (spans.fits(&genesis), "its counts are not those of its policies"),
-            (operations.fits(&genesis, operators), "its orders are not about the genesis' targets"),
-            (conduct.fits(size), "its conduct is not that of the committee"),
-            (evidence.is_sound(committee), "its evidence proves nothing, or something else"),
+            (agreed.fits(size), "its replica times do not match the committee"),
+            (windows.fits(size), "its open windows do not match the committee"),
+            (memories.len() == genesis.indicators().count(), "it does not have one history per indicator"),
+            (memories.iter().all(IndicatorMemory::is_sound), "an indicator's history exceeds its size limit"),
+            (spans.fits(&genesis), "its event counts do not match its policies"),
+            (
+                operations.fits(&genesis, operators),
+                "its operator state does not match the genesis or the root",
+            ),
+            (conduct.fits(size), "its conduct state does not match the committee"),
+            (evidence.is_sound(committee), "its evidence does not prove the recorded offences"),
         ];
         if let Some((_, why)) = checks.into_iter().find(|(holds, _)| !holds) {
             return Err(RestoreError::Unsound(why));
@@ -136,7 +139,7 @@ impl State {
     }
 }
 
-const UNORDERED: &str = "it is not written in the one form that it has";
+const UNORDERED: &str = "its encoding is not canonical";
 
 fn read<T: BorshDeserialize>(bytes: &mut &[u8]) -> Result<T, RestoreError> {
     T::deserialize(bytes).map_err(|error| RestoreError::Malformed(error.to_string()))

@@ -37,7 +37,7 @@ impl State {
             |why: String| Change::ReceiptRefused { target: None, why: ReceiptRefusal::NotVerified(why) };
         let verified = match VerifiedStateReport::verify(envelope, agents, self.committee.cluster()) {
             Ok(verified) => verified,
-            Err(error) => return changes.push(refused(format!("a state report: {error}"))),
+            Err(error) => return changes.push(refused(format!("invalid state report: {error}"))),
         };
         let Some(now) = self.agreed.now() else { return };
         if now.since(verified.report().at) > STATE_REPORT_LIFETIME {

@@ -20,7 +20,7 @@ const TIME: u64 = 300;
 /// Logs a first plan for owner-0's pool, under a policy that requires `needed` approvals.
 fn asking(needed: u32, of_owner: OwnersApproval) -> (Replicas, Plan) {
     let mut genesis = genesis();
-    let action = genesis.policies[0].action.as_mut().expect("it acts");
+    let action = genesis.policies[0].action.as_mut().expect("the policy has an action");
     action.verify_within = Millis::from_secs(60);
     action.controls.approvals = Approvals { needed, within: Millis::from_secs(TIME), of_owner };
     let mut replicas = Replicas::with(4, genesis);
@@ -44,7 +44,7 @@ fn reject(plan: &Plan) -> OperatorAction {
     OperatorAction::Reject { target: plan.target.clone(), plan: digest(plan) }
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "it is shown what a call gives")]
+#[expect(clippy::needless_pass_by_value, reason = "callers pass a return value directly")]
 fn why(refusal: Option<OperatorRefusal>) -> Option<NotAwaited> {
     match refusal {
         Some(OperatorRefusal::NotAwaited { why, .. }) => Some(why),
@@ -152,13 +152,13 @@ fn any_one_operator_withdraws_a_plan_that_waits() {
     let now = replicas.state.now();
     let applied = replicas.order(BOB, 1, reject(&plan));
     assert_eq!(heads(&applied)[0].targets[1].mode, Mode::Waiting);
-    assert_eq!(settled(&[applied]), Some(Effect::Inconclusive), "it will never be applied");
+    assert_eq!(settled(&[applied]), Some(Effect::Inconclusive), "a rejected plan is never applied");
     assert_eq!(why(refused(&replicas.ask(BEA, 1, approve(&plan)))), Some(NotAwaited::Refused));
     assert_eq!(replicas.modes()[1], Mode::Waiting);
     let closed = replicas.full_window(101, &summary(&[("queue", 500)]));
     let pool = replicas.state.snapshot(&closed).targets[&target_id("pool")].clone();
     assert_eq!(pool.changing_until, None);
-    assert_eq!(Some(pool.recent_plans[0].at), now, "rests count from the rejection");
+    assert_eq!(Some(pool.recent_plans[0].at), now, "cooldowns start at the rejection");
 }
 
 /// FOLD-G5.
@@ -182,7 +182,7 @@ fn after_a_stop_no_approval_lets_the_plan_through() {
 fn a_plan_whose_policy_is_gone_waits_no_more() {
     let (mut replicas, plan) = asking(1, OwnersApproval::Optional);
     let mut wanted = replicas.state.genesis().policies.clone();
-    wanted[0].action.as_mut().expect("it acts").cooldown = Millis::from_secs(61);
+    wanted[0].action.as_mut().expect("the policy has an action").cooldown = Millis::from_secs(61);
     let applied = replicas.change_policies(1, &wanted);
     assert_eq!(settled(&[applied]), Some(Effect::Inconclusive), "FOLD-F3");
     assert_eq!(why(refused(&replicas.ask(BEA, 9, approve(&plan)))), Some(NotAwaited::Outdated));
@@ -220,7 +220,11 @@ fn an_approved_plan_is_judged_from_its_approval_on() {
     for number in 110..116 {
         assert_eq!(window(&mut replicas, number, 300), None, "{number}");
     }
-    assert_eq!(window(&mut replicas, 116, 300), Some(Effect::Inconclusive), "it is not a failure");
+    assert_eq!(
+        window(&mut replicas, 116, 300),
+        Some(Effect::Inconclusive),
+        "a shrinking queue is not a failure"
+    );
 }
 
 /// FOLD-G6.
@@ -239,7 +243,7 @@ fn a_plan_that_nobody_approved_is_judged_inconclusive_and_counts_as_no_failure()
         effect = effect.or(known.records.get("backlog").copied());
         pool = Some(known);
     }
-    let record = effect.expect("it was judged");
+    let record = effect.expect("the plan was evaluated");
     assert_eq!((record.inconclusive, record.failures_in_a_row), (1, 0));
     assert_eq!(pool.and_then(|pool| pool.failed), None);
 }

@@ -67,13 +67,15 @@ fn a_claim_that_is_denied_for_longer_than_the_series_need_is_a_finding() {
     );
     assert_eq!(found.observed.map(|seen| seen.to_string()), Some("8".to_owned()));
     assert_eq!((found.against, found.since), (Some(Quantity::from_i64(12)), at(1012)));
-    let lasts = replicas.see(110, &[("open", 12)]).expect("a window without one of the series says nothing");
+    let lasts = replicas
+        .see(110, &[("open", 12)])
+        .expect("a window that lacks one of the series leaves the finding in place");
     assert_eq!((lasts.window, lasts.since), (WindowIndex::new(110), found.since));
     let closed = replicas.full_window(111, &summary(DENIES));
     let pool = &replicas.state.snapshot(&closed).targets[&target_id("pool")];
-    assert!(pool.contradiction.is_some(), "the snapshot tells it");
+    assert!(pool.contradiction.is_some(), "the snapshot includes the contradiction");
     assert_eq!(replicas.see(112, AGREES), None);
-    assert_eq!(replicas.see(113, DENIES), None, "it begins anew");
+    assert_eq!(replicas.see(113, DENIES), None, "the contradiction timer restarts");
 }
 
 /// FOLD-D1. Series from the missed source would be absent from the sum.
@@ -108,7 +110,7 @@ fn what_agrees_a_new_state_and_a_resume_begin_anew_and_a_repetition_does_not() {
         ("a window that agrees", |replicas, _| drop(replicas.see(105, AGREES)), false),
         ("a window without samples", |replicas, _| drop(replicas.see(105, &[])), true),
         (
-            "a receipt that says the same",
+            "a receipt with the same state",
             |replicas, plan| {
                 let noop = Receipt { outcome: Outcome::Noop {}, ..receipt(plan, 2) };
                 replicas.answer(&noop);
@@ -116,7 +118,7 @@ fn what_agrees_a_new_state_and_a_resume_begin_anew_and_a_repetition_does_not() {
             true,
         ),
         (
-            "a receipt that says something else",
+            "a receipt with a different state",
             |replicas, plan| {
                 let after = DesiredState::Slots { slots: 13 };
                 replicas.answer(&Receipt { after, ..receipt(plan, 2) });

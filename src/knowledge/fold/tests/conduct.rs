@@ -184,7 +184,10 @@ impl Watched {
 
     fn overview(&self) -> Overview {
         let state = &self.replicas.state;
-        state.conduct().expect("these are rules 2").overview(state.committee(), state.operators())
+        state
+            .conduct()
+            .expect("conduct is tracked from rules 2 on")
+            .overview(state.committee(), state.operators())
     }
 
     fn of_replica(&self, replica: usize) -> ReplicaSummary {
@@ -274,7 +277,7 @@ fn a_bad_link_is_nobodys_pattern_and_who_is_there_for_few_is_selective() {
     assert_eq!(watched.overview().reach.troubles(), ["partition: r0, r1, r3 | r2"]);
     watched.values[2] = Some(50);
     watched.calm(1);
-    assert_eq!(watched.patterns(2), [], "it is back at once");
+    assert_eq!(watched.patterns(2), [], "the pattern clears as soon as r2 is back");
 }
 
 /// COND-P6.
@@ -368,7 +371,7 @@ fn a_false_statement_counts_against_its_signer_and_two_on_a_window_are_evidence(
     assert_eq!(
         restored.map(|restored| restored.root()),
         Ok(state.root()),
-        "its proof verifies, and all of it is in the bytes"
+        "the evidence verifies, and the encoding covers the whole state"
     );
 }
 

@@ -53,15 +53,17 @@ impl Replicas {
         for replica in 0..self.keys.len() {
             changes.extend(self.report(replica, window + 3, window * 10 + 42, &queue(after)).changes);
         }
-        let [(seq, effect)] = settled(&changes)[..] else { panic!("one plan is judged: {changes:?}") };
+        let [(seq, effect)] = settled(&changes)[..] else {
+            panic!("expected exactly one evaluated plan: {changes:?}")
+        };
         assert_eq!(seq, plan.seq);
         effect
     }
 
     /// Returns the digest of a target's newest plan.
     fn newest_digest(&self, target: &str) -> Digest {
-        let place = self.state.genesis().place(&target_id(target)).expect("it is there");
-        self.state.target(place).expect("it is there").newest_plan
+        let place = self.state.genesis().place(&target_id(target)).expect("the target exists");
+        self.state.target(place).expect("the target exists").newest_plan
     }
 
     fn pool(&mut self, window: u64) -> TargetState {
@@ -78,19 +80,24 @@ fn an_effect_is_judged_from_merged_readings_of_an_applied_plan() {
     let (applied, noop, reverted) = (Outcome::Applied {}, Outcome::Noop {}, Outcome::Reverted {});
     let refused = Outcome::Refused { why: Refusal::Precondition };
     let cases: [(_, _, &[&Outcome], _); 14] = [
-        ("past leave", [49, 49, 49, 49], &[&applied], Effect::Better),
+        ("below the leave threshold", [49, 49, 49, 49], &[&applied], Effect::Better),
         ("one liar", [49, 49, 49, 900], &[&applied], Effect::Better),
-        ("at leave, where the symptom ends", [50, 50, 50, 50], &[&applied], Effect::Better),
-        ("above leave, and below what it was", [51, 51, 51, 51], &[&applied], Effect::Inconclusive),
-        ("perhaps what it was", [69, 69, 69, 69], &[&applied], Effect::Inconclusive),
-        ("as it was at most", [70, 70, 70, 70], &[&applied], Effect::Worse),
-        ("more than it was", [200, 200, 200, 200], &[&applied], Effect::Worse),
-        ("on both sides", [40, 49, 60, 60], &[&applied], Effect::Inconclusive),
+        ("at the leave threshold, where the symptom clears", [50, 50, 50, 50], &[&applied], Effect::Better),
+        (
+            "above the leave threshold, but below the baseline",
+            [51, 51, 51, 51],
+            &[&applied],
+            Effect::Inconclusive,
+        ),
+        ("within the baseline interval", [69, 69, 69, 69], &[&applied], Effect::Inconclusive),
+        ("at the top of the baseline interval", [70, 70, 70, 70], &[&applied], Effect::Worse),
+        ("above the baseline", [200, 200, 200, 200], &[&applied], Effect::Worse),
+        ("on both sides of the leave threshold", [40, 49, 60, 60], &[&applied], Effect::Inconclusive),
         ("refused", [49, 49, 49, 49], &[&refused], Effect::Inconclusive),
-        ("there already", [49, 49, 49, 49], &[&noop], Effect::Better),
-        ("applied, and refused by another look", [49, 49, 49, 49], &[&applied, &refused], Effect::Better),
+        ("already in the desired state", [49, 49, 49, 49], &[&noop], Effect::Better),
+        ("applied, then refused on a later attempt", [49, 49, 49, 49], &[&applied, &refused], Effect::Better),
         ("refused, and applied after all", [49, 49, 49, 49], &[&refused, &applied], Effect::Better),
-        ("taken back", [49, 49, 49, 49], &[&applied, &reverted], Effect::Inconclusive),
+        ("rolled back", [49, 49, 49, 49], &[&applied, &reverted], Effect::Inconclusive),
         ("in force again", [49, 49, 49, 49], &[&applied, &reverted, &noop], Effect::Better),
     ];
     for (name, values, outcomes, expected) in cases {
@@ -121,9 +128,9 @@ fn an_effect_is_judged_from_merged_readings_of_an_applied_plan() {
 fn an_advice_is_scored_once_as_if_nothing_had_been_a_plan() {
     type Step = fn(&mut Replicas, &Plan);
     let rows: [(&str, Step, i64, &[Regret]); 6] = [
-        ("it ended by itself", |_, _| {}, 50, &[Regret::Needless]),
-        ("as it was", |_, _| {}, 70, &[Regret::Regretted]),
-        ("weaker, and still there", |_, _| {}, 51, &[Regret::Unknown]),
+        ("the symptom cleared by itself", |_, _| {}, 50, &[Regret::Needless]),
+        ("the symptom is unchanged", |_, _| {}, 70, &[Regret::Regretted]),
+        ("the symptom is weaker but persists", |_, _| {}, 51, &[Regret::Unknown]),
         (
             "another plan was made",
             |replicas, plan| assert_eq!(plan_refusal(&replicas.log(plan)), None),
@@ -184,7 +191,7 @@ fn what_grew_before_the_plan_and_grows_more_slowly_after_it_is_no_failure() {
         ("it grows as fast", [30, 40, 50], 90, Effect::Worse),
         ("it grows faster", [57, 58, 59], 70, Effect::Worse),
         ("it had not grown at every step", [30, 50, 40], 75, Effect::Worse),
-        ("it had stood still", [60, 60, 60], 60, Effect::Worse),
+        ("it was constant", [60, 60, 60], 60, Effect::Worse),
     ];
     for (name, earlier, after, expected) in cases {
         let mut replicas = Replicas::begun(4);
@@ -297,7 +304,11 @@ fn a_target_remembers_how_each_policys_plans_went_and_which_failed_last() {
     let known = replicas.pool(109);
     assert_eq!((known.failed, known.records["backlog"]), (None, record(0, 1, 0, 1)), "FOLD-E4");
     assert_eq!(replicas.tried(110, [60, 55], |plan| plan), Effect::Inconclusive);
-    assert_eq!(replicas.pool(114).records["backlog"], record(0, 1, 1, 1), "nothing could be told");
+    assert_eq!(
+        replicas.pool(114).records["backlog"],
+        record(0, 1, 1, 1),
+        "an inconclusive effect keeps the failure streak"
+    );
     let again = |plan| Plan { desired: slots(13), ..plan };
     assert_eq!(replicas.tried(115, [60, 90], again), Effect::Worse);
     assert_eq!(replicas.pool(119).records["backlog"], record(0, 2, 1, 2));
@@ -312,13 +323,13 @@ fn a_target_remembers_how_each_policys_plans_went_and_which_failed_last() {
 fn a_target_remembers_what_people_were_told_of_each_policy() {
     let mut genesis = genesis();
     genesis.targets[1].kind = TargetKind::Notice;
-    let asks = genesis.policies[0].action.as_mut().expect("it acts");
+    let asks = genesis.policies[0].action.as_mut().expect("the policy has an action");
     asks.change = Doing::Notify;
     genesis.policies[1].action = Some(asks.clone());
     let mut replicas = Replicas::with(4, genesis);
     replicas.all_tick(BEGIN);
     let told = |policy, since| DesiredState::Told {
-        policy: ShortName::new(policy).expect("it is one"),
+        policy: ShortName::new(policy).expect("a valid name"),
         since: at(since),
     };
     // Each row: the policy, the start of its symptom, the notification's outcome, and the symptom start then
@@ -333,7 +344,7 @@ fn a_target_remembers_what_people_were_told_of_each_policy() {
     let (mut prev, mut before) = (Digest::ZERO, DesiredState::Untold {});
     for (seq, (name, since, outcome, expected)) in (1..).zip(rows) {
         let policy = replicas.state.genesis().policies.iter().find(|policy| policy.name == name);
-        let policy = Digest::of_value(policy.expect("it is there"));
+        let policy = Digest::of_value(policy.expect("the policy exists"));
         let preconditions = Preconditions { state: before };
         let notice = Plan {
             policy,
@@ -385,7 +396,7 @@ fn an_expression_has_helped_when_its_series_show_that_it_holds_no_longer() {
         Step::Not,
         Step::All(2),
     ];
-    let expression = Expression::new(vec!["queue".to_owned()], steps).expect("it is one");
+    let expression = Expression::new(vec!["queue".to_owned()], steps).expect("a valid expression");
     let mut genesis = genesis();
     let hold = Millis::ZERO;
     genesis.policies[0].condition =
@@ -414,22 +425,22 @@ fn a_plan_is_refused_while_too_many_other_targets_are_changing() {
     genesis.parameters.changing_milli = 500;
     let acting = genesis.policies[0].clone();
     let mut other = Policy { name: "pause".to_owned(), ..acting };
-    let action = other.action.as_mut().expect("it acts");
+    let action = other.action.as_mut().expect("the policy has an action");
     (action.target, action.change) = (target_id("dag"), Doing::Pause);
     genesis.policies.push(other);
     let one = Approvals { needed: 1, within: Millis::from_secs(300), of_owner: OwnersApproval::Optional };
     for (approvals, expected) in [(Approvals::NONE, Some(&PlanRefusal::TooManyChanging)), (one, None)] {
         let mut genesis = genesis.clone();
-        genesis.policies[0].action.as_mut().expect("it acts").controls.approvals = approvals;
+        genesis.policies[0].action.as_mut().expect("the policy has an action").controls.approvals = approvals;
         let (mut replicas, pool, dag) = two_plans(genesis);
         assert_eq!(plan_refusal(&replicas.log(&pool)), None);
         let mut later = replicas.clone();
         later.all_tick(BEGIN + 20);
-        assert_eq!(plan_refusal(&later.log(&dag)), None, "by then it should have helped, and no agent came");
+        assert_eq!(plan_refusal(&later.log(&dag)), None, "the first plan is overdue and was never applied");
         assert_eq!(plan_refusal(&replicas.log(&dag)), expected, "{approvals:?}");
         let back = Plan { reason: Reason::Rollback, prev: replicas.newest_digest("dag"), ..dag };
         let back = Plan { seq: back.seq.next(), ..back };
-        assert_eq!(plan_refusal(&replicas.log(&back)), None, "a way back does not wait");
+        assert_eq!(plan_refusal(&replicas.log(&back)), None, "a rollback is exempt from the limit");
     }
 }
 

@@ -53,9 +53,9 @@ fn time_windows_and_plans_go_on_with_another_committee() {
     // certified.
     let written = bytes(&second.state);
     let newcomer = Replicas::new(4).next_epoch(&members, operators());
-    let restored = newcomer.state.restored(&mut &written[..]).expect("it was written");
+    let restored = newcomer.state.restored(&mut &written[..]).expect("the encoded state is valid");
     assert_eq!(restored.root(), second.state.root());
-    assert!(first.state.restored(&mut &written[..]).is_err(), "it is another epoch's");
+    assert!(first.state.restored(&mut &written[..]).is_err(), "the state belongs to another epoch");
 
     // FOLD-N1: only two of the five members have a time, so agreed time waits for two more.
     for (replica, moves) in [(1, false), (3, true)] {
@@ -160,7 +160,11 @@ fn the_first_root_that_enough_owners_signed_ends_the_epoch() {
     let before = replicas.state.root();
     assert!(matches!(replicas.end(&next, 2), Some(RootRefusal::NotVerified(_))));
     assert_eq!((replicas.state.next_root(), replicas.state.root()), (None, before), "nothing has changed");
-    assert_eq!(replicas.end_by(&next, &owner_keys()[..3]), None, "all programs know it");
+    assert_eq!(
+        replicas.end_by(&next, &owner_keys()[..3]),
+        None,
+        "every release supports this root, so no replica signatures are needed"
+    );
     assert_eq!(replicas.state.next_root().map(VerifiedRoot::root), Some(&next));
     let other = Root { not_after: next.not_after.plus(Millis::from_secs(1)), ..next };
     assert_eq!(replicas.end(&other, 4), Some(RootRefusal::AlreadyEnded));
@@ -171,15 +175,15 @@ fn an_epoch_begins_with_a_quorum_that_was_there_before() {
     type Change = fn(&mut Vec<RootReplica>);
     type Refused = Option<(usize, usize)>;
     let cases: [(&str, Change, Refused); 6] = [
-        ("one of four is another", |all| all[3] = replica(50), None),
+        ("one of four is replaced", |all| all[3] = replica(50), None),
         (
-            "two of four are others",
+            "two of four are replaced",
             |all| all[2..].clone_from_slice(&[replica(50), replica(51)]),
             Some((2, 3)),
         ),
         ("one more", |all| all.push(replica(50)), None),
         (
-            "three more, of whom a quorum does without one",
+            "three more, so a quorum needs a new replica",
             |all| all.extend([50, 51, 52].map(replica)),
             Some((4, 5)),
         ),
@@ -196,7 +200,7 @@ fn an_epoch_begins_with_a_quorum_that_was_there_before() {
     let (mut replicas, mut next) = founded();
     next.replicas.truncate(1);
     assert_eq!(replicas.end(&next, 4), None);
-    let alone = replicas.state.next_root().expect("it has ended the epoch").clone();
+    let alone = replicas.state.next_root().expect("the root ended the epoch").clone();
     replicas.state = replicas.state.succeeded(alone.committee().clone(), alone.operators().clone());
     let mut two = Root { epoch: Epoch::new(3), prev: alone.committee().root(), ..next };
     two.replicas.push(replica(50));
@@ -243,24 +247,31 @@ fn an_epoch_brings_newer_rules_and_never_older_ones() {
     let by_two = [&owner_keys()[..], &replica_keys()[..2]].concat();
     for rules in [1, 2] {
         let refused = replicas.end_by(&with(rules), &by_two);
-        assert_eq!(refused, Some(RootRefusal::TooFewAccept { got: 2, needed: 3 }), "some may not know it");
+        assert_eq!(
+            refused,
+            Some(RootRefusal::TooFewAccept { got: 2, needed: 3 }),
+            "some replicas may not support these rules"
+        );
     }
     assert_eq!(replicas.end(&with(3), 4), None);
 
     // The epoch's final state is encoded under the old rules and decoded by a replica that runs the new ones.
     let ended = bytes(&replicas.state);
-    let root = replicas.state.next_root().expect("it has ended the epoch").clone();
+    let root = replicas.state.next_root().expect("the root ended the epoch").clone();
     let first = Root { genesis: next.genesis, ..self::root() };
     let first =
         VerifiedRoot::first(&seal(ROOT_TYPE, first.to_bytes(), &owner_keys())).expect("all have signed");
     let newcomer = State::new(genesis(), root.committee().clone(), root.operators().clone());
     let newcomer =
         newcomer.expect("the genesis is checked").after(next.genesis, vec![first.committee().clone()]);
-    let begun = newcomer.begun(&first, &mut &ended[..]).expect("the epoch before ended in it");
+    let begun = newcomer.begun(&first, &mut &ended[..]).expect("the previous epoch's final state is valid");
     assert_eq!((begun.genesis().rules, begun.now()), (Rules::Three, replicas.state.now()));
     assert_eq!(begun.newest_plans().next().map(|plan| plan.digest()), Some(digest(&logged)));
     let written = bytes(&begun);
-    assert_eq!(newcomer.restored(&mut &written[..]).expect("it was written").root(), begun.root());
+    assert_eq!(
+        newcomer.restored(&mut &written[..]).expect("the encoded state is valid").root(),
+        begun.root()
+    );
 
     let (mut replicas, next) = founded();
     let older = Root { rules: Some(2), ..next };
@@ -274,7 +285,7 @@ fn after_a_lost_quorum_cycles_leap_and_every_target_waits_for_its_owner() {
     let recovery = Recovery { height: Height::new(7), state: Digest::ZERO, chunks: 1, bytes: 9 };
     let next = Root { recovery: Some(recovery), ..next };
     let not_closed = Some(RootRefusal::NotClosed(Epoch::new(1)));
-    assert_eq!(replicas.end(&next, 4), not_closed, "a quorum needs no such root");
+    assert_eq!(replicas.end(&next, 4), not_closed, "a cluster with a quorum refuses a recovery root");
 
     let envelope = seal(ROOT_TYPE, next.to_bytes(), &owner_keys());
     let before = VerifiedRoot::following(replicas.state.before(), &envelope).expect("all owners have signed");
@@ -283,7 +294,7 @@ fn after_a_lost_quorum_cycles_leap_and_every_target_waits_for_its_owner() {
     assert_eq!(replicas.state.cycle().number(), cycle + (1 << 32));
     let written = bytes(&replicas.state);
     assert_eq!(
-        replicas.state.restored(&mut &written[..]).expect("it was written").root(),
+        replicas.state.restored(&mut &written[..]).expect("the encoded state is valid").root(),
         replicas.state.root()
     );
 
@@ -296,7 +307,7 @@ fn after_a_lost_quorum_cycles_leap_and_every_target_waits_for_its_owner() {
         targets: Selection::These([target_id("pool")].into()),
         seen: [(KeyId::ZERO, 0)].into(),
     };
-    assert!(refused(&replicas.ask(BEA, 1, resume())).is_some(), "the pool is another owner's");
+    assert!(refused(&replicas.ask(BEA, 1, resume())).is_some(), "the pool belongs to another owner");
     replicas.order(ANA, 2, resume());
     assert_eq!(stop(&replicas), None);
 }
@@ -316,10 +327,11 @@ fn an_epoch_may_have_other_parameters() {
     let first = Root { genesis: next.genesis, ..root() };
     let first =
         VerifiedRoot::first(&seal(ROOT_TYPE, first.to_bytes(), &owner_keys())).expect("all have signed");
-    let root = replicas.state.next_root().expect("it has ended the epoch").clone();
+    let root = replicas.state.next_root().expect("the root ended the epoch").clone();
     let newcomer = State::new(genesis().with(parameters), root.committee().clone(), root.operators().clone());
-    let newcomer = newcomer.expect("the times fit").after(next.genesis, vec![first.committee().clone()]);
-    let begun = newcomer.begun(&first, &mut &ended[..]).expect("the epoch before ended in it");
+    let newcomer =
+        newcomer.expect("the parameters are valid").after(next.genesis, vec![first.committee().clone()]);
+    let begun = newcomer.begun(&first, &mut &ended[..]).expect("the previous epoch's final state is valid");
     let usual = Parameters::default_times(genesis().rules, longer);
     let before = genesis().parameters;
     assert_eq!(
@@ -335,7 +347,10 @@ fn an_epoch_may_have_other_parameters() {
     assert_eq!(closed.close(WINDOW), at(1010));
     assert_eq!(begun.newest_closed().map(|window| window.close(longer)), Some(at(1025)));
     let written = bytes(&begun);
-    assert_eq!(newcomer.restored(&mut &written[..]).expect("it was written").root(), begun.root());
+    assert_eq!(
+        newcomer.restored(&mut &written[..]).expect("the encoded state is valid").root(),
+        begun.root()
+    );
 
     let (mut replicas, next) = founded_by(Rules::One);
     let interval = EpochParameters { checkpoint_interval: Some(900), ..EpochParameters::default() };

@@ -48,12 +48,12 @@ fn a_report_counts_for_the_sources_of_which_it_missed_nothing() {
     // missing report counts as the fault.
     let (with_it, without_it) = ((7, 8), (7, 9));
     let rows = [
-        (Missed::Nothing, with_it, "it counts"),
-        (missed(&["airflow"], None), without_it, "it does not count for the source"),
-        (missed(&["prefect"], None), with_it, "it counts for all others"),
+        (Missed::Nothing, with_it, "a complete report counts"),
+        (missed(&["airflow"], None), without_it, "the report does not count for the missed source"),
+        (missed(&["prefect"], None), with_it, "the report counts for all other sources"),
         (missed(&[], Some(named)), with_it, "the policies name the source"),
-        (missed(&[], Some(Digest::ZERO)), without_it, "nobody knows which sources are meant"),
-        (Missed::Anything, without_it, "it counts for none"),
+        (missed(&[], Some(Digest::ZERO)), without_it, "the digest matches no known list of sources"),
+        (Missed::Anything, without_it, "the report counts for no source"),
     ];
     let mut replicas = Replicas::with(4, genesis);
     replicas.all_tick(BEGIN);
@@ -72,9 +72,9 @@ fn where_too_many_missed_a_source_nothing_is_said_of_it_and_all_of_others() {
     let mut replicas = Replicas::with(4, named_genesis(Rules::Two));
     replicas.all_tick(BEGIN);
     let closed = close_where(&mut replicas, 100, &[1, 2, 3], &missed(&["airflow"], None));
-    assert_eq!(closed.finality, Finality::Confirmed, "FOLD-W9: they have reported");
-    assert_eq!(closed.readings[0], Reading::Unknown, "silence is not claimed");
-    assert!(closed.series.is_empty(), "all series are of that source");
+    assert_eq!(closed.finality, Finality::Confirmed, "FOLD-W9: the reports still count for finality");
+    assert_eq!(closed.readings[0], Reading::Unknown, "the source is unknown, not silent");
+    assert!(closed.series.is_empty(), "all series come from the missed source");
     let closed = close_where(&mut replicas, 101, &[1, 2, 3], &missed(&["prefect"], None));
     assert!(matches!(closed.readings[0], Reading::Fresh(_)) && !closed.series.is_empty());
 }
@@ -84,11 +84,11 @@ fn where_too_many_missed_a_source_nothing_is_said_of_it_and_all_of_others() {
 fn who_did_not_hear_a_source_does_not_say_that_it_is_silent() {
     let airflow = || Unheard::Of([source("airflow")].into());
     let rows = [
-        (unheard(airflow()), 4, "nobody heard it"),
-        (unheard(Unheard::Anybody), 4, "nobody heard anybody"),
+        (unheard(airflow()), 4, "no replica received the source"),
+        (unheard(Unheard::Anybody), 4, "no replica received any source"),
         (unheard(airflow()), 2, "two of four are too few"),
-        (unheard(airflow()), 1, "the three others say so"),
-        (unheard(Unheard::Of([source("prefect")].into())), 4, "all heard this one"),
+        (unheard(airflow()), 1, "the other three report silence"),
+        (unheard(Unheard::Of([source("prefect")].into())), 4, "all replicas received this source"),
     ];
     let mut replicas = Replicas::with(4, named_genesis(Rules::Two));
     replicas.all_tick(BEGIN);
@@ -99,7 +99,7 @@ fn who_did_not_hear_a_source_does_not_say_that_it_is_silent() {
         assert_eq!(
             (value.low, value.high),
             (Quantity::from_i64(7), Quantity::from_i64(8)),
-            "what came counts"
+            "samples that arrived still count"
         );
         let silent = summary(&[]);
         let applied = (0..4).map(|replica| {
@@ -113,7 +113,7 @@ fn who_did_not_hear_a_source_does_not_say_that_it_is_silent() {
         let is_unknown = reading == Reading::Unknown;
         assert_eq!(
             is_unknown,
-            why != "the three others say so" && why != "all heard this one",
+            why != "the other three report silence" && why != "all replicas received this source",
             "{why}: {reading:?}"
         );
     }
@@ -156,7 +156,7 @@ fn what_says_nothing_or_too_much_is_no_report() {
     }
     let long: BTreeSet<SourceId> = long.iter().map(|name| source(name)).collect();
     let sources = MissedSources { named: long.clone(), ..MissedSources::default() };
-    assert_eq!(Missed::of(sources), Missed::Anything, "who missed so much says it in short");
+    assert_eq!(Missed::of(sources), Missed::Anything, "an oversized list collapses to `Anything`");
     let sources = MissedSources { unheard: Unheard::Of(long), ..MissedSources::default() };
-    assert_eq!(Missed::of(sources), unheard(Unheard::Anybody), "what was heard still counts");
+    assert_eq!(Missed::of(sources), unheard(Unheard::Anybody), "samples that arrived still count");
 }

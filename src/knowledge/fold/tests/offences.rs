@@ -89,7 +89,7 @@ fn unsigned(evidence: Evidence) -> Evidence {
                 .map(|statement| SignedStatement { signature: Signature::from_bytes([0; 64]), ..statement });
             Evidence::Contradiction { offender, statements }
         }
-        Evidence::InvalidCertificate { .. } => panic!("no test makes one"),
+        Evidence::InvalidCertificate { .. } => panic!("no test passes certificate evidence here"),
     }
 }
 
@@ -161,12 +161,12 @@ fn of_a_false_certificate_the_signature_that_the_evidence_names_is_looked_at_and
     let mut replicas = with(Rules::Two);
     let evidence = replicas.false_certificate(1);
     assert_eq!(false_signature(&evidence, replicas.state.committee()), Some(1));
-    assert!(replicas.accuse(evidence).is_some(), "who names none names the first");
+    assert!(replicas.accuse(evidence).is_some(), "evidence without an index refers to the first signature");
 
     let mut replicas = with(Rules::One);
     let evidence = replicas.false_certificate(1);
     let applied = replicas.apply(ControlCommand::EvidenceAt { evidence: evidence.clone(), place: 1 });
-    assert_eq!(applied.changes, [Change::Malformed], "to the programs of rules 1 it is not a command");
+    assert_eq!(applied.changes, [Change::Malformed], "rules 1 do not support this command");
     assert_eq!(replicas.accuse(evidence), None);
 }
 

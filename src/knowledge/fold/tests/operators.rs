@@ -39,7 +39,9 @@ fn seen(stops: &[(usize, u64)]) -> BTreeMap<KeyId, u64> {
 }
 
 fn resume_all() -> OperatorAction {
-    let OperatorAction::Resume { seen, .. } = resume(&[]) else { unreachable!("it is a resume") };
+    let OperatorAction::Resume { seen, .. } = resume(&[]) else {
+        unreachable!("`resume` returns a resume request")
+    };
     OperatorAction::Resume { targets: Selection::All(All::All), seen }
 }
 
@@ -88,7 +90,8 @@ impl Replicas {
     }
 
     pub(super) fn modes(&self) -> [Mode; 2] {
-        [0, 1].map(|place| self.state.operations().target(place).expect("it is in the genesis").mode())
+        [0, 1]
+            .map(|place| self.state.operations().target(place).expect("the target is in the genesis").mode())
     }
 
     /// Closes windows until the cycle number reaches `cycle`.
@@ -162,7 +165,7 @@ fn a_counter_that_is_not_above_the_last_one_is_refused_and_a_failed_request_is_n
     assert_eq!(refused(&replicas.ask(ANA, 7, resume(&["pool"]))), not_stopped);
     replicas.order(BEA, 1, stop(&["pool"]));
     assert_eq!(refused(&replicas.ask(ANA, 7, resume(&["pool"]))), duplicate(false));
-    assert_eq!(replicas.modes()[1], Mode::Hold, "each key has a counter of its own");
+    assert_eq!(replicas.modes()[1], Mode::Hold, "each key has a separate counter");
     assert_eq!(refused(&replicas.ask(BOB, 0, stop(&["pool"]))), replayed(0, 0));
 }
 
@@ -174,7 +177,7 @@ fn no_counter_leaves_its_key_without_a_larger_one() {
     assert_eq!(refused(&replicas.ask(ANA, u64::MAX, stop(&["pool"]))), ahead(u64::MAX, MAX_COUNTER_JUMP));
     let far = MAX_COUNTER_JUMP + 1;
     assert_eq!(refused(&replicas.ask(ANA, far, stop(&["pool"]))), ahead(far, MAX_COUNTER_JUMP));
-    assert_eq!(replicas.modes()[1], Mode::Act, "neither its counter nor its effect was taken");
+    assert_eq!(replicas.modes()[1], Mode::Act, "a refused request has no effect and consumes no counter");
     replicas.order(ANA, MAX_COUNTER_JUMP, stop(&["pool"]));
     replicas.order(ANA, 2 * MAX_COUNTER_JUMP, revoke(&["pool"]));
     let most = 3 * MAX_COUNTER_JUMP;
@@ -185,7 +188,7 @@ fn no_counter_leaves_its_key_without_a_larger_one() {
 #[test]
 fn a_request_that_was_withheld_until_after_its_end_lifts_no_later_stop() {
     let mut replicas = Replicas::begun(4);
-    let now = replicas.state.now().expect("four replicas have said what time it is");
+    let now = replicas.state.now().expect("all four replicas have ticked");
     let ends = |at| OperatorRequest { expires_at: at, ..replicas.signed(resume(&["pool"]), 5) };
     let [withheld, in_time] = [ends(UnixMillis::new(now.as_millis() - 1)), ends(now)];
     let seal = |request: &OperatorRequest| request.sign(&operator_keys()[ANA]).to_json();
@@ -194,7 +197,7 @@ fn a_request_that_was_withheld_until_after_its_end_lifts_no_later_stop() {
     assert_eq!(refused(&applied), Some(OperatorRefusal::Expired(withheld.expires_at)));
     assert_eq!(replicas.modes()[1], Mode::Hold);
     let applied = replicas.apply(ControlCommand::OperatorRequest { envelope: seal(&in_time) });
-    assert_eq!(refused(&applied), None, "the refused one did not take the counter");
+    assert_eq!(refused(&applied), None, "the expired request did not consume the counter");
 }
 
 /// FOLD-O3.
@@ -211,7 +214,7 @@ fn a_request_takes_effect_for_all_its_targets_or_for_none() {
     assert!(matches!(both, Some(OperatorRefusal::NotPermitted { .. })), "{both:?}");
     assert_eq!(replicas.modes(), [Mode::Hold, Mode::Hold]);
     replicas.order(ANA, 3, resume_all());
-    assert_eq!(replicas.modes(), [Mode::Hold, Mode::Act], "all that she may");
+    assert_eq!(replicas.modes(), [Mode::Hold, Mode::Act], "only the targets that Ana may resume are resumed");
     let nothing = refused(&replicas.ask(ANA, 4, resume_all()));
     assert_eq!(nothing, Some(OperatorRefusal::NothingToResume("ana".to_owned())));
 }
@@ -240,7 +243,7 @@ fn each_operators_stop_stands_until_it_or_the_owner_lifts_it() {
         let what = format!("{stoppers:?} stop, {resumes} resumes: {why:?}");
         assert_eq!(why.is_none(), passes, "{what}");
         assert!(why.is_none_or(|why| matches!(why, OperatorRefusal::NotPermitted { .. })), "{what}");
-        let pool = replicas.state.operations().target(1).expect("it is there");
+        let pool = replicas.state.operations().target(1).expect("the pool exists");
         assert_eq!(pool.is_stopped(), stopped, "{what}");
         assert_eq!(pool.mode() == Mode::Hold, stopped, "{what}");
     }
@@ -273,7 +276,7 @@ fn a_resume_lifts_no_stop_that_its_signer_has_not_seen() {
             replicas.order(*stopper, *counter, stop(&["pool"]));
         }
         let stands = |replicas: &Replicas| -> BTreeSet<KeyId> {
-            let pool = replicas.state.operations().target(1).expect("it is there");
+            let pool = replicas.state.operations().target(1).expect("the pool exists");
             pool.stops().map(|(by, _)| by).collect()
         };
         let before = stands(&replicas);
@@ -321,7 +324,7 @@ fn stopping_again_never_lessens_a_stop() {
     replicas.order(BEA, 2, stop(&["pool"]));
     replicas.order(ANA, 2, stop(&["pool"]));
     assert_eq!(replicas.modes()[1], Mode::Revoked);
-    assert_eq!(replicas.state.operations().target(1).expect("it is there").stops().count(), 2);
+    assert_eq!(replicas.state.operations().target(1).expect("the pool exists").stops().count(), 2);
 }
 
 /// FOLD-O6.
@@ -335,7 +338,7 @@ fn a_resume_leaves_the_earlier_plan_on_hold_and_the_next_one_acts() {
         replicas.order(BEA, 1, request);
         assert_eq!(replicas.modes()[1], kept);
         let applied = replicas.order(ANA, 1, resume(&["pool"]));
-        assert_eq!(replicas.modes()[1], kept, "its plan was logged before");
+        assert_eq!(replicas.modes()[1], kept, "the plan was logged before the stop");
         assert_eq!(heads(&applied)[0].targets[1].mode, kept);
         replicas.cycles_until(3);
         let second = plan(&replicas.state, 3, digest(&first), 1030);
@@ -435,7 +438,7 @@ fn receipts_count_from_the_keys_that_are_bound_and_from_no_other() {
     assert_eq!(answer(&mut replicas, &second, 1), unbound(&second));
     replicas.order(ANA, 1, bind("pool", &second));
     assert_eq!(answer(&mut replicas, &second, 1), None);
-    assert_eq!(answer(&mut replicas, &first, 1), None, "each key has a counter of its own");
+    assert_eq!(answer(&mut replicas, &first, 1), None, "each key has a separate counter");
     assert_eq!(answer(&mut replicas, &second, 1), Some(ReceiptRefusal::Replayed));
     replicas.order(ANA, 2, unbind("pool", &first));
     assert_eq!(answer(&mut replicas, &first, 2), unbound(&first));
@@ -490,7 +493,7 @@ fn one_request_changes_the_agents_of_all_its_targets_or_of_none() {
         refused(&first.ask(ANA, 1, change(Some(&new), None))),
         Some(OperatorRefusal::NotVerified(_))
     ));
-    assert_eq!(*first.state.operations(), before, "released programs take no counter for it");
+    assert_eq!(*first.state.operations(), before, "earlier releases consume no counter for this request");
 }
 
 fn seal_by(receipt: &Receipt, keys: &[&SecretKey]) -> Vec<u8> {
@@ -534,7 +537,7 @@ fn a_binding_needs_the_owners_operator_and_a_fitting_key() {
         assert_eq!(replicas.state.operations().target(1).cloned(), before, "{request}");
     }
     replicas.order(ANA, 100, replace(&spare, &agent()));
-    let pool = replicas.state.operations().target(1).expect("it is there");
+    let pool = replicas.state.operations().target(1).expect("the pool exists");
     assert_eq!(pool.agents().map(PublicKey::id).collect::<Vec<_>>(), [keyid(&spare)]);
 }
 
@@ -589,7 +592,7 @@ fn what_is_judged_is_what_is_taken() {
         let verified = VerifiedOperatorRequest::verify(&envelope, state.operators(), cluster, epoch);
         let parties =
             Parties { genesis: state.genesis(), operators: state.operators(), committee: state.committee() };
-        let judged = state.operations().judge(&verified.expect("it is signed"), parties);
+        let judged = state.operations().judge(&verified.expect("the request is signed"), parties);
         let taken = refused(&replicas.apply(ControlCommand::OperatorRequest { envelope }));
         assert_eq!(judged.err(), taken, "{request}");
     }

@@ -12,7 +12,11 @@ fn a_certified_plan_is_logged_and_a_head_follows_at_once() {
     assert!(matches!(&applied.changes[0], Change::PlanLogged(logged) if logged.digest() == digest(&plan)));
     let [head] = heads(&applied)[..] else { panic!("one head follows") };
     assert_eq!((head.log_size, head.time), (1, at(1012)));
-    assert_eq!(head.log_root, Digest::of(&[&[0], plan.to_bytes().as_slice()].concat()), "a leaf is the root");
+    assert_eq!(
+        head.log_root,
+        Digest::of(&[&[0], plan.to_bytes().as_slice()].concat()),
+        "a single leaf is the Merkle root"
+    );
     assert_eq!((head.targets[1].seq, head.targets[1].plan), (plan.seq, digest(&plan)));
     assert_eq!((head.targets[0].seq, head.targets[0].mode), (CycleNumber::ZERO, Mode::Act));
     let window = replicas.full_window(101, &summary(&[]));
@@ -23,7 +27,7 @@ fn a_certified_plan_is_logged_and_a_head_follows_at_once() {
     let (policy, reason) = ("backlog".to_owned(), plan.reason);
     let logged = RecentPlan { at: at(1012), policy, from, to, reason, applied: false };
     assert_eq!(known.recent_plans, [logged], "FOLD-P5");
-    assert_eq!(known.state, DesiredState::Slots { slots: 8 }, "only a receipt tells the state");
+    assert_eq!(known.state, DesiredState::Slots { slots: 8 }, "only a receipt changes the recorded state");
 }
 
 /// FOLD-P4.
@@ -72,7 +76,11 @@ fn refused_plans_change_nothing() {
     let other_epoch = replicas.log(&Plan { epoch: Epoch::new(2), ..next.clone() });
     assert!(matches!(plan_refusal(&other_epoch), Some(PlanRefusal::NotCertified(_))));
     assert_eq!(replicas.state.root(), root);
-    assert_eq!(plan_refusal(&replicas.log(&issued(BEGIN - 20))), None, "the limit itself is in time");
+    assert_eq!(
+        plan_refusal(&replicas.log(&issued(BEGIN - 20))),
+        None,
+        "a plan exactly at the activation limit is accepted"
+    );
 }
 
 /// FOLD-P5.
@@ -214,7 +222,7 @@ fn receipts_in_any_order_are_each_logged_once_and_the_newest_tells_the_state() {
     let plan = plan(&replicas.state, 1, Digest::ZERO, BEGIN);
     replicas.log(&plan);
     let numbered = |counter: u64| Receipt {
-        after: slots(u32::try_from(counter).expect("it is small")),
+        after: slots(u32::try_from(counter).expect("the counter is small")),
         ..receipt(&plan, counter)
     };
     let turn = |applied: &Applied| match &applied.changes[..] {
@@ -249,7 +257,7 @@ fn receipts_in_any_order_are_each_logged_once_and_the_newest_tells_the_state() {
     for (window, (counter, expected)) in (100..).zip(rows) {
         assert_eq!(turn(&replicas.answer(&numbered(counter))), expected, "{counter} in window {window}");
         if expected == newest {
-            state = u32::try_from(counter).expect("it is small");
+            state = u32::try_from(counter).expect("the counter is small");
         }
         let closed = replicas.full_window(window, &summary(&[]));
         let known = replicas.state.snapshot(&closed).targets[&target_id("pool")].state;

@@ -100,17 +100,17 @@ fn a_change_is_refused_unless_it_follows_what_is_in_force_and_makes_a_sound_gene
     let in_force = policies_digest(replicas.policies());
     let twice = vec![others()[0].clone(), others()[0].clone()];
     let mut elsewhere = others();
-    elsewhere[2].action.as_mut().expect("it acts").target = target_id("nowhere");
+    elsewhere[2].action.as_mut().expect("the policy has an action").target = target_id("nowhere");
     let mut unnamed = others();
     unnamed[1].name = "x".repeat(65);
     let mut unapproved = others();
-    unapproved[2].action.as_mut().expect("it acts").controls.approvals =
+    unapproved[2].action.as_mut().expect("the policy has an action").controls.approvals =
         Approvals { needed: 3, within: Millis::from_secs(60), of_owner: OwnersApproval::Optional };
     let two_of_one = PolicyList::between(&others(), &others());
     type Expected = fn(&OperatorRefusal) -> bool;
     let cases: [(&str, OperatorAction, Expected); 7] = [
         (
-            "after others",
+            "based on other policies",
             OperatorAction::ChangePolicies {
                 in_force: Digest::ZERO,
                 policies: PolicyList::between(&[], &others()),
@@ -121,7 +121,7 @@ fn a_change_is_refused_unless_it_follows_what_is_in_force_and_makes_a_sound_gene
             |why| matches!(why, OperatorRefusal::OtherPolicies { named: Digest::ZERO, .. }),
         ),
         (
-            "with a place that is not there",
+            "with an index that is out of range",
             OperatorAction::ChangePolicies {
                 in_force,
                 policies: two_of_one,
@@ -137,7 +137,7 @@ fn a_change_is_refused_unless_it_follows_what_is_in_force_and_makes_a_sound_gene
             |why| matches!(why, OperatorRefusal::BadPolicies(why) if why.contains("stands only once")),
         ),
         (
-            "about no target",
+            "with an unknown target",
             change(&replicas.state, &elsewhere),
             |why| matches!(why, OperatorRefusal::BadPolicies(why) if why.contains("nowhere")),
         ),
@@ -149,7 +149,7 @@ fn a_change_is_refused_unless_it_follows_what_is_in_force_and_makes_a_sound_gene
         ("with a name that is too long", change(&replicas.state, &unnamed), |why| {
             matches!(why, OperatorRefusal::BadPolicies(_))
         }),
-        ("to what is in force", change(&replicas.state, &genesis().policies), |why| {
+        ("identical to the current policies", change(&replicas.state, &genesis().policies), |why| {
             *why == OperatorRefusal::NothingChanges
         }),
     ];
@@ -175,11 +175,11 @@ fn policies_are_in_force_once_operators_of_enough_owners_want_the_same_ones() {
     assert!(changed(&replicas.ask(ANA, 1, other_order)).is_none(), "the order counts");
     assert_eq!((replicas.signers().len(), replicas.policies()), (3, &before[..]));
     let applied = replicas.ask(ANA, 2, asked);
-    let told = changed(&applied).expect("two owners");
+    let told = changed(&applied).expect("operators of two owners have signed");
     assert_eq!((&told.before, &told.after), (&before, &wanted));
     assert_eq!(told.signed_by.keys().collect::<Vec<_>>(), ["ana", "bea", "bob"]);
     assert_eq!((replicas.signers().len(), replicas.policies()), (0, &wanted[..]));
-    let adopted = replicas.state.operations().policies().adopted().expect("they were changed");
+    let adopted = replicas.state.operations().policies().adopted().expect("the policies were changed");
     assert_eq!((adopted.at, adopted.requests.len()), (replicas.state.now(), 3));
     assert_eq!(refused(&replicas.ask(BEA, 2, request(&replicas))), Some(OperatorRefusal::NothingChanges));
 }
@@ -188,8 +188,8 @@ fn policies_are_in_force_once_operators_of_enough_owners_want_the_same_ones() {
 #[test]
 fn a_policy_is_not_changed_by_fewer_than_must_approve_its_plans() {
     let (operators, mut policies) = (operators(), genesis().policies);
-    assert_eq!(owners_needed(&operators, &policies), 2, "as many as signed the root");
-    policies[0].action.as_mut().expect("it acts").controls.approvals.needed = 3;
+    assert_eq!(owners_needed(&operators, &policies), 2, "the same threshold as for the root");
+    policies[0].action.as_mut().expect("the policy has an action").controls.approvals.needed = 3;
     assert_eq!(owners_needed(&operators, &policies), 3);
 }
 
@@ -201,13 +201,13 @@ fn a_signature_ends_with_its_time_with_a_withdrawal_and_with_another_one() {
     type Between = fn(&mut Replicas, OperatorAction);
     let cases: [(&str, Between, bool); 5] = [
         ("nothing between", |_, _| {}, true),
-        ("its time is over", |replicas, _| drop(replicas.all_tick(BEGIN + 61)), false),
+        ("the signature expires", |replicas, _| drop(replicas.all_tick(BEGIN + 61)), false),
         (
-            "it is withdrawn",
+            "the signature is withdrawn",
             |replicas, _| drop(replicas.ask(ANA, 2, OperatorAction::WithdrawPolicies {})),
             false,
         ),
-        ("it signs for others", |replicas, other| drop(replicas.ask(ANA, 2, other)), false),
+        ("the operator signs other policies", |replicas, other| drop(replicas.ask(ANA, 2, other)), false),
         (
             "another operator withdraws nothing",
             |replicas, _| {
@@ -234,7 +234,7 @@ fn a_signature_for_what_should_follow_other_policies_is_gone_with_them() {
     replicas.ask(BOB, 1, late.clone());
     replicas.change_policies(1, &others());
     assert_eq!(replicas.signers(), []);
-    let why = refused(&replicas.ask(ANA, 2, late)).expect("it follows what was");
+    let why = refused(&replicas.ask(ANA, 2, late)).expect("the request is based on the old policies");
     assert!(matches!(why, OperatorRefusal::OtherPolicies { .. }), "{why}");
 }
 
@@ -250,7 +250,11 @@ fn readings_go_on_with_their_indicator_and_begin_anew_for_a_new_one() {
     let closed = replicas.full_window(102, &nothing);
     let [heartbeat, idle, queue] = closed.readings[..] else { panic!("three policies: {closed:?}") };
     assert!(matches!(heartbeat, Reading::Held { .. }), "{heartbeat:?}");
-    assert_eq!(idle, Reading::NoSamples { since: None, learned_interval_ms: 0 }, "nobody read it before");
+    assert_eq!(
+        idle,
+        Reading::NoSamples { since: None, learned_interval_ms: 0 },
+        "no earlier policy read this series"
+    );
     assert!(matches!(queue, Reading::Held { .. }), "{queue:?}");
 }
 
@@ -286,7 +290,7 @@ fn a_plan_of_a_policy_that_is_gone_is_refused_and_nobody_judges_an_earlier_one()
     let second = Plan { issued_at: at(1042), verify: Verify { by: at(1100), ..next.verify.clone() }, ..next };
     assert_eq!(plan_refusal(&replicas.log(&second)), None);
     let mut wanted = others();
-    wanted[2].action.as_mut().expect("it acts").cooldown = Millis::from_secs(61);
+    wanted[2].action.as_mut().expect("the policy has an action").cooldown = Millis::from_secs(61);
     let applied = replicas.change_policies(2, &wanted);
     let settled = applied.changes.iter().any(|change| {
         matches!(change, Change::EffectSettled { seq, effect: Effect::Inconclusive, .. } if *seq == second.seq)
@@ -295,7 +299,7 @@ fn a_plan_of_a_policy_that_is_gone_is_refused_and_nobody_judges_an_earlier_one()
     let closed = replicas.full_window(104, &summary(&[("queue", 200)]));
     let known = pool(&replicas, &closed);
     assert_eq!((known.records.len(), known.failed, known.judging), (0, None, None), "FOLD-F4");
-    assert_eq!(known.recent_plans.len(), 2, "its plans count for the limits");
+    assert_eq!(known.recent_plans.len(), 2, "the old policy's plans still count towards the limits");
     let third = Plan { prev: digest(&second), seq: CycleNumber::new(5), issued_at: at(1052), ..second };
     assert_eq!(plan_refusal(&replicas.log(&third)), Some(&PlanRefusal::UnknownPolicy), "FOLD-P1");
 }

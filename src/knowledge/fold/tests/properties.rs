@@ -136,7 +136,7 @@ proptest! {
                 newest = digest(&next);
             }
             for head in heads(&applied[0]) {
-                let pool = first.state.operations().target(1).expect("it is in the genesis");
+                let pool = first.state.operations().target(1).expect("the pool is in the genesis");
                 prop_assert_eq!(head.targets[1].mode, pool.mode());
                 prop_assert!(!pool.is_stopped() || pool.mode() != Mode::Act);
             }

@@ -38,8 +38,8 @@ fn values_hold_for_one_and_a_half_learned_intervals() {
     };
     let silent = |count: usize| vec![None; count];
     let cases = [
-        ("nothing ever", silent(2), "never never"),
-        ("one value teaches nothing", [every(1, 1), silent(2)].concat(), "1 n0 n0"),
+        ("no samples at all", silent(2), "never never"),
+        ("one sample gives no interval", [every(1, 1), silent(2)].concat(), "1 n0 n0"),
         ("10 s", [every(1, 3), silent(3)].concat(), "1 1 1 h10 n10 n10"),
         ("20 s", [every(2, 3), silent(3)].concat(), "1 n0 1 h10 1 h10 h20 h30 n20"),
         (
@@ -53,12 +53,12 @@ fn values_hold_for_one_and_a_half_learned_intervals() {
             "1 n0 n0 n0 n0 n0 n0 n0 1 h10 h20 h30 h40 h50 h60 h70 1 h10 h20 h30 h40 h50 h60 h70 h80 h90 n80",
         ),
         (
-            "an outage is the only distance",
+            "the only interval is an outage",
             [every(1, 1), silent(10), every(1, 1), silent(1)].concat(),
             "1 n0 n0 n0 n0 n0 n0 n0 n0 n0 n0 1 n0",
         ),
         (
-            "a distance longer than the longest hold is an outage",
+            "an interval longer than the maximum hold is an outage",
             [every(1, 2), silent(10), every(1, 1), silent(2)].concat(),
             "1 1 h10 n10 n10 n10 n10 n10 n10 n10 n10 n10 1 h10 n10",
         ),
@@ -99,7 +99,7 @@ fn unconfirmed_windows_and_gaps_teach_nothing() {
     let unconfirmed = replicas.all_tick(1050);
     let window = unconfirmed.iter().find_map(Applied::newest_closed).expect("the deadline closes it");
     assert_eq!(window.finality, Finality::Unconfirmed);
-    assert!(matches!(window.readings[1], Reading::Fresh(_)), "it is told all the same");
+    assert!(matches!(window.readings[1], Reading::Fresh(_)), "an unconfirmed window still has a reading");
     replicas.full_window(105, &beat);
     let after = replicas.full_window(106, &summary(&[]));
     let since = Some(at(1060));
@@ -121,7 +121,7 @@ fn what_nobody_saw_is_not_silent() {
         let Reading::NoSamples { since, learned_interval_ms: 60_000 } =
             replicas.full_window(window, &none).readings[1]
         else {
-            panic!("it has long come every minute")
+            panic!("expected no samples and a learned interval of 60 s")
         };
         since
     };
@@ -138,7 +138,7 @@ fn what_nobody_saw_is_not_silent() {
     }
     assert_eq!(since(&mut watched, 132), Some(at(1130)));
     let mut away = begun();
-    assert_eq!(since(&mut away, 132), Some(at(1320)), "nobody reported 113 to 131");
+    assert_eq!(since(&mut away, 132), Some(at(1320)), "no replica reported windows 113 to 131");
     assert_eq!(since(&mut away, 133), Some(at(1320)));
 }
 

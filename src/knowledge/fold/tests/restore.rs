@@ -117,7 +117,7 @@ impl Replicas {
 
     /// Returns a harness with the same keys and a state that was encoded and restored.
     fn restored(&self) -> Self {
-        let state = restore(&written(&self.state)).expect("what was written is read");
+        let state = restore(&written(&self.state)).expect("the encoded state is valid");
         Self { keys: self.keys.clone(), state }
     }
 }
@@ -128,7 +128,7 @@ fn written(state: &State) -> Vec<u8> {
 
 fn restore(mut bytes: &[u8]) -> Result<State, RestoreError> {
     let state = Replicas::new(4).state.restored(&mut bytes)?;
-    assert!(bytes.is_empty(), "it ends where the state ends");
+    assert!(bytes.is_empty(), "restoring consumes all bytes");
     Ok(state)
 }
 
@@ -200,7 +200,7 @@ fn a_state_with_something_in_each_part_is_read_back_as_it_was() {
     let again = replicas.restored();
     assert_eq!(written(&again.state), written(&replicas.state));
     assert_eq!(again.newest(), replicas.newest());
-    assert!(again.newest().is_some(), "what agents are served is there");
+    assert!(again.newest().is_some(), "the plan that is served to agents is restored");
     assert_eq!(again.state.newest_closed(), Some(WindowIndex::new(103)));
     assert_eq!(again.state.evidence(), replicas.state.evidence());
     assert_eq!(again.state.evidence().iter().count(), 2);
@@ -216,7 +216,8 @@ fn the_form_of_a_state_has_its_own_version() {
         (Rules::Three, 19, "1415ee14a3d13dad3ddce1b5b16deffd0958b43be2f858e6a63be2eae5a91e43"),
     ];
     for (rules, version, digest) in pinned {
-        let advice = "raise the version, unless only the sample changed, then pin this";
+        let advice = "the state encoding changed: increase its version (unless only the sample state changed), then \
+             pin the new digest";
         assert_eq!(form_of_a_state(rules), (version, digest.to_owned()), "{advice}");
     }
 }
@@ -228,7 +229,7 @@ fn form_of_a_state(rules: Rules) -> (u32, String) {
     let statement = |queue| {
         let seen = summary(&[("queue", queue)]);
         let signed = replicas.signed_report(header(3, 105, 1062, &seen), &seen);
-        let ControlCommand::Report { report, .. } = signed else { panic!("it is a report") };
+        let ControlCommand::Report { report, .. } = signed else { panic!("expected a report command") };
         let bytes = report.header.statement(&replicas.state.committee().domain(0));
         SignedStatement { bytes, signature: report.signature }
     };
@@ -236,7 +237,7 @@ fn form_of_a_state(rules: Rules) -> (u32, String) {
     replicas.apply(ControlCommand::Evidence(evidence));
     assert!(replicas.state.evidence().iter().count() > 0);
     let bytes = written(&replicas.state);
-    let version = u32::from_le_bytes(bytes[..4].try_into().expect("it begins with its version"));
+    let version = u32::from_le_bytes(bytes[..4].try_into().expect("the encoding starts with its version"));
     let form = (version, Digest::of(&bytes[FOUNDING_BYTES..]).to_string());
     let mut lines = vec![format!("version {version}, {} bytes", bytes.len())];
     lines.extend(outline::outline(&replicas.state));

@@ -38,11 +38,12 @@ fn a_new_policy_reads_no_silence_from_reports_that_were_made_before_it() {
     replicas.change_policies(1, &with("idle"));
     let new = replicas.state.selection().digest();
     let bytes = borsh::to_vec(&replicas.state).expect("in memory");
-    replicas.state = Replicas::new(4).state.restored(&mut bytes.as_slice()).expect("it is this cluster's");
+    replicas.state =
+        Replicas::new(4).state.restored(&mut bytes.as_slice()).expect("the state belongs to this cluster");
     let rows = [([old; 4], false), ([old, old, old, new], false), ([old, new, new, new], true)];
     for ((selections, is_known), window) in rows.into_iter().zip(100..) {
         let closed = close_by(&mut replicas, window, selections);
-        assert!(matches!(closed.readings[0], Reading::Fresh(_)), "the policy that stays misses nothing");
+        assert!(matches!(closed.readings[0], Reading::Fresh(_)), "the unchanged policy still has a reading");
         assert_eq!(closed.readings[2] != Reading::Unknown, is_known, "{:?}", closed.readings[2]);
         assert_eq!(closed.series.len(), 1 + usize::from(is_known));
     }

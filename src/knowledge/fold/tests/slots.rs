@@ -52,7 +52,7 @@ fn endless_new_names_do_not_grow_the_state_or_restart_head_numbers() {
     assert_eq!((replicas.state.genesis().targets.len(), numbers.len()), (1 + 2 * count, 2));
     assert_eq!(sizes[2..4], sizes[4..]);
     let bytes = borsh::to_vec(&replicas.state).expect("in memory");
-    let restored = Replicas::new(4).state.restored(&mut &bytes[..]).expect("it was written");
+    let restored = Replicas::new(4).state.restored(&mut &bytes[..]).expect("the encoded state is valid");
     assert_eq!(restored.root(), replicas.state.root());
 }
 
@@ -81,7 +81,7 @@ fn no_plan_or_receipt_of_a_removed_target_counts_after_it_returns() {
 
         assert_eq!(replicas.state.genesis().place(&old.target), Some(slot));
         assert_eq!(replicas.state.newest_plans().count(), 0);
-        let permit = replicas.state.operations().target(slot).expect("it exists");
+        let permit = replicas.state.operations().target(slot).expect("the target exists");
         assert_eq!((permit.mode(), permit.receipt_counter(agent().public().id())), (Mode::Act, counter));
         assert_eq!(plan_refusal(&replicas.log(&old)), Some(&PlanRefusal::BeforeResume));
 

@@ -55,21 +55,24 @@ fn an_owner_alone_narrows_its_targets_and_nobody_widens_them_without_it() {
     let mut replicas = Replicas::begun(4);
     let narrower = change_targets(&replicas.state, with_most_slots(32));
     assert_eq!(refused(&replicas.ask(BEA, 1, narrower.clone())), None);
-    assert_eq!(most_slots(&replicas), 64, "it is not hers");
+    assert_eq!(most_slots(&replicas), 64, "the pool does not belong to Bea's owner");
     let policies = &replicas.state.genesis().policies[1..];
     let fewer = change(&replicas.state, policies);
     replicas.ask(BEA, 2, fewer.clone());
     replicas.ask(ANA, 1, narrower);
     assert_eq!(most_slots(&replicas), 32);
-    assert!(replicas.state.operations().policies().adopted().is_none(), "she signed for no policies");
+    assert!(
+        replicas.state.operations().policies().adopted().is_none(),
+        "Ana's request did not change the policies"
+    );
     assert_eq!(
         replicas.state.operations().policies().waiting().count(),
         1,
-        "nor does she take back another's signature"
+        "Ana's request does not drop Bea's pending signature"
     );
     let wider = change_targets(&replicas.state, with_most_slots(99));
     replicas.ask(ANA, 2, wider.clone());
-    assert_eq!(most_slots(&replicas), 32, "one owner of two");
+    assert_eq!(most_slots(&replicas), 32, "only one of two owners has signed");
     replicas.ask(BEA, 3, wider);
     assert_eq!(most_slots(&replicas), 99);
 }
@@ -90,7 +93,7 @@ fn a_signature_stands_for_the_step_that_its_signer_saw_whatever_else_changes() {
     replicas.ask(ANA, 1, narrower);
     let wider = change_targets(&replicas.state, both);
     replicas.ask(ANA, 2, wider);
-    assert_eq!(most_slots(&replicas), 32, "she agreed to 99 instead of 64, not of 32");
+    assert_eq!(most_slots(&replicas), 32, "Bea signed a change from 64 to 99, not from 32 to 99");
 
     let [other, narrower] =
         [change_targets(&replicas.state, more_plans), change_targets(&replicas.state, with_most_slots(16))];
@@ -116,7 +119,7 @@ fn others_however_many_do_not_widen_a_target_without_its_owner() {
     let wider = change_targets(&replicas.state, with_most_slots(99));
     for other in [BEA, BOB] {
         assert_eq!(refused(&replicas.ask(other, 1, wider.clone())), None);
-        assert_eq!(most_slots(&replicas), 64, "it belongs to none of them");
+        assert_eq!(most_slots(&replicas), 64, "the pool's owner has not signed");
     }
     replicas.ask(ANA, 1, wider);
     assert_eq!(most_slots(&replicas), 99);
@@ -133,7 +136,7 @@ fn a_target_that_was_removed_leaves_its_place_empty_and_has_it_back() {
     assert_eq!(plan_refusal(&replicas.log(&first)), None);
     let is_other = |target: &Target| target.id.as_str() != "pool";
     let without = change_targets(&replicas.state, |targets| targets.retain(is_other));
-    let why = refused(&replicas.ask(ANA, 1, without)).expect("a policy acts on it").to_string();
+    let why = refused(&replicas.ask(ANA, 1, without)).expect("a policy still acts on the target").to_string();
     assert!(why.contains("there is no target pool"), "{why}");
     let policies: Vec<Policy> = replicas.state.genesis().policies[1..].to_vec();
     let mut without = change(&replicas.state, &policies);
@@ -151,15 +154,19 @@ fn a_target_that_was_removed_leaves_its_place_empty_and_has_it_back() {
     let lines: Vec<&str> = heads(&told)[0].targets.iter().map(|line| line.target.as_str()).collect();
     assert_eq!(lines, ["dag"]);
     let bytes = borsh::to_vec(&replicas.state).expect("in memory");
-    let restored = under_rules_2().state.restored(&mut &bytes[..]).expect("it was written");
+    let restored = under_rules_2().state.restored(&mut &bytes[..]).expect("the encoded state is valid");
     assert_eq!(restored.root(), replicas.state.root());
 
     let back = change_targets(&replicas.state, |targets| targets[1] = genesis().targets[1].clone());
     replicas.ask(ANA, 5, back.clone());
     replicas.ask(BEA, 2, back);
     let place = replicas.state.genesis().place(&target_id("pool"));
-    assert_eq!(place, Some(1), "it has its place back");
-    assert_eq!(replicas.state.newest_seq(&target_id("pool")), Some(first.seq), "numbers only rise");
+    assert_eq!(place, Some(1), "the target regains its slot");
+    assert_eq!(
+        replicas.state.newest_seq(&target_id("pool")),
+        Some(first.seq),
+        "sequence numbers never decrease"
+    );
     assert_eq!(replicas.state.operations().target(1).map(Permit::mode), Some(Mode::Hold));
 }
 
@@ -179,10 +186,11 @@ fn a_source_gets_another_owner_once_both_owners_have_signed() {
     };
     let request = to(&replicas.state, "owner-1");
     replicas.ask(BEA, 1, request.clone());
-    assert!(replicas.state.genesis().sources.is_empty(), "two owners decide");
+    assert!(replicas.state.genesis().sources.is_empty(), "the change needs two owners");
     replicas.ask(ANA, 1, request);
     assert_eq!(replicas.state.genesis().sources, bound("owner-1"));
-    let why = refused(&replicas.ask(ANA, 2, to(&replicas.state, "nobody"))).expect("nobody acts for it");
+    let why = refused(&replicas.ask(ANA, 2, to(&replicas.state, "nobody")))
+        .expect("no operator acts for that owner");
     assert!(matches!(why, OperatorRefusal::BadSources(_)), "{why}");
 }
 
@@ -249,11 +257,12 @@ fn a_new_target_stands_behind_the_others_and_is_planned_for_from_the_next_window
         let Change::HeadDerived(head) = change else { return None };
         Some(&head.targets)
     });
-    let lines: Vec<&str> = head.expect("a stop makes one").iter().map(|line| line.target.as_str()).collect();
+    let lines: Vec<&str> =
+        head.expect("a stop produces a head").iter().map(|line| line.target.as_str()).collect();
     assert_eq!(lines, ["dag", "pool", "another"]);
     // A replica that restores the state from its peers also has the new target.
     let bytes = borsh::to_vec(&replicas.state).expect("in memory");
-    let restored = Replicas::new(4).state.restored(&mut &bytes[..]).expect("it was written");
+    let restored = Replicas::new(4).state.restored(&mut &bytes[..]).expect("the encoded state is valid");
     assert_eq!((restored.root(), restored.genesis()), (replicas.state.root(), replicas.state.genesis()));
 }
 
@@ -290,7 +299,11 @@ fn targets_that_cannot_be_are_refused_with_the_reason() {
     let mut first = Replicas::with(4, Genesis { rules: Rules::One, ..genesis() });
     first.all_tick(BEGIN);
     let request = change_targets(&first.state, with_most_slots(32));
-    let why = refused(&first.ask(ANA, 1, request)).expect("released programs do not know it");
+    let why = refused(&first.ask(ANA, 1, request)).expect("earlier releases do not support target changes");
     assert!(matches!(why, OperatorRefusal::NotVerified(_)), "{why}");
-    assert_eq!(refused(&first.ask(ANA, 1, operators::stop(&["pool"]))), None, "its counter is free");
+    assert_eq!(
+        refused(&first.ask(ANA, 1, operators::stop(&["pool"]))),
+        None,
+        "the refused request consumed no counter"
+    );
 }

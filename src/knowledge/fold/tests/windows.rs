@@ -13,7 +13,7 @@ fn the_first_window_contains_the_first_agreed_time() {
         let refused = refusal(&replicas.report(replica, 99, 1002, &seen));
         assert_eq!(refused, Some(ReportRefusal::OutsideOpenWindows), "window 99 is before the first");
     }
-    assert_eq!(replicas.state.now(), Some(at(1002)), "their times count");
+    assert_eq!(replicas.state.now(), Some(at(1002)), "refused reports still advance agreed time");
     assert_eq!(replicas.full_window(100, &seen).cycle, CycleNumber::new(1));
 }
 
@@ -66,10 +66,18 @@ fn of_each_replica_the_newest_eight_open_windows_are_kept() {
     }
     let older = replicas.report(0, 100, 1090, &seen);
     assert_eq!(refusal(&older), Some(ReportRefusal::OutsideOpenWindows), "older than all eight");
-    assert_eq!(refusal(&replicas.report(0, 109, 1100, &seen)), None, "a newer one displaces the oldest");
+    assert_eq!(refusal(&replicas.report(0, 109, 1100, &seen)), None, "a newer report evicts the oldest");
     let again = replicas.report(0, 101, 1100, &seen);
-    assert_eq!(refusal(&again), Some(ReportRefusal::OutsideOpenWindows), "which is forgotten");
-    assert_eq!(refusal(&replicas.report(1, 101, 1100, &seen)), None, "another replica has its own eight");
+    assert_eq!(
+        refusal(&again),
+        Some(ReportRefusal::OutsideOpenWindows),
+        "the evicted report cannot be resubmitted"
+    );
+    assert_eq!(
+        refusal(&replicas.report(1, 101, 1100, &seen)),
+        None,
+        "the limit of eight applies per replica"
+    );
 }
 
 /// FOLD-W6.
@@ -127,12 +135,12 @@ fn a_range_without_reports_closes_as_one_gap() {
     }
     let last = replicas.report(3, 500, 5012, &seen);
     assert_eq!(gaps(&last), [(101, 499, 2)]);
-    assert_eq!(closed(&last), [(500, 3, Finality::Confirmed)], "FOLD-W9: the gap took a cycle number");
+    assert_eq!(closed(&last), [(500, 3, Finality::Confirmed)], "FOLD-W9: the gap consumed a cycle number");
     assert!(matches!(last.changes[0], Change::Gap { .. }), "the gap comes before the window");
     for replica in 0..3 {
         replicas.report(replica, 502, 5032, &seen);
     }
-    assert_eq!(gaps(&replicas.report(3, 502, 5032, &seen)), [(501, 501, 4)], "one window is a range too");
+    assert_eq!(gaps(&replicas.report(3, 502, 5032, &seen)), [(501, 501, 4)], "a single window can be a gap");
 }
 
 /// FOLD-W9.
@@ -161,11 +169,11 @@ fn a_tick_is_wanted_when_only_time_is_missing() {
     replicas.report(1, 100, 1012, &seen);
     assert!(!wants(&replicas, 1015), "no quorum yet");
     replicas.report(2, 100, 1012, &seen);
-    assert!(!wants(&replicas, 1014), "not settled by its clock");
+    assert!(!wants(&replicas, 1014), "the window has not settled by the replica's clock");
     assert!(wants(&replicas, 1015));
-    assert!(!replicas.state.wants_tick(place(0), at(1015), at(1016)), "a tick is on its way");
+    assert!(!replicas.state.wants_tick(place(0), at(1015), at(1016)), "a tick is already in flight");
     replicas.tick(0, 1015);
-    assert!(!wants(&replicas, 1016), "its own time is logged");
+    assert!(!wants(&replicas, 1016), "the replica's tick is already logged");
     assert!(replicas.state.wants_tick(place(1), at(0), at(1016)));
     assert_eq!(closed(&replicas.tick(1, 1016)), [(100, 1, Finality::Confirmed)]);
     assert!(!replicas.state.wants_tick(place(2), at(0), at(1016)), "the window is closed");

@@ -255,7 +255,7 @@ proptest! {
             let Merged::Value(Interval { low, median, high }) = merged.indicator(&indicator) else { continue };
             let range = case.range(&indicator);
             prop_assert!(range.is_some(), "{indicator:?}: a value that no honest replica has");
-            let (least, most) = range.expect("it was looked at");
+            let (least, most) = range.expect("checked above");
             prop_assert!(low <= median && median <= high, "{indicator:?}");
             prop_assert!(least <= median && median <= most, "{indicator:?}: {median} is not in {least}..{most}");
             if case.is_within_the_fault_bound() {
@@ -270,9 +270,9 @@ proptest! {
             let alone = Case { honest: case.honest.iter().map(of_one).collect(), ..case.clone() };
             for (statistic, Interval { low, median, high }) in statistics {
                 let indicator = indicators().find(|one| one.statistic == statistic && one.combine == Combine::Min);
-                let range = alone.range(&indicator.expect("it is one of all"));
+                let range = alone.range(&indicator.expect("every statistic has an indicator"));
                 prop_assert!(range.is_some(), "{statistic:?} of a series that no honest replica has");
-                let (least, most) = range.expect("it was looked at");
+                let (least, most) = range.expect("checked above");
                 prop_assert!(least <= median && median <= most);
                 prop_assert!(!case.is_within_the_fault_bound() || (least <= low && high <= most));
             }
@@ -296,7 +296,7 @@ proptest! {
                     prop_assert!(is_quantile || low == median && median == high);
                 }
                 (Merged::Value(_) | Merged::NoSamples | Merged::Unknown, _) => {
-                    return Err(TestCaseError::fail(format!("{indicator:?}: {expected:?}, and {own:?} was seen")));
+                    return Err(TestCaseError::fail(format!("{indicator:?}: merged to {expected:?}, but the samples give {own:?}")));
                 }
             }
             match (merged.indicator(&indicator), expected) {
@@ -321,9 +321,9 @@ proptest! {
         let values: Vec<i64> = honest.iter().copied().chain([wrong]).take(3).collect();
         let reports: Vec<WindowSummary> =
             values.iter().map(|value| report(&View::from([(0, Seen::Level(vec![*value]))]))).collect();
-        let indicator = indicators().next().expect("the first is of the last value");
+        let indicator = indicators().next().expect("the first indicator uses the last value");
         let Merged::Value(Interval { low, high, .. }) = merge(4, &reports).indicator(&indicator) else {
-            return Err(TestCaseError::fail("three of four say something"));
+            return Err(TestCaseError::fail("three of four reports must produce a value"));
         };
         for value in honest {
             prop_assert!(low <= number(value) && number(value) <= high);

@@ -93,14 +93,14 @@ fn reports_merge_as_the_rules_say() {
         ("n = 2, one report", 2, &[Some(7)], value(7, 7, 7)),
         ("n = 3 trims nothing", 3, &[Some(1), Some(5), Some(9)], value(1, 5, 9)),
         ("MERGE-2 m = 2f", 4, &[Some(7), Some(7)], unknown),
-        ("MERGE-5 of two middle values the lower", 4, &[Some(1), Some(2), Some(5), Some(9)], value(2, 2, 5)),
-        ("MERGE-6 a missing reporter is a fault spent", 4, &[Some(9), Some(2), Some(1)], value(1, 2, 9)),
+        ("MERGE-5 the lower of two middle values", 4, &[Some(1), Some(2), Some(5), Some(9)], value(2, 2, 5)),
+        ("MERGE-6 a missing report uses up one fault", 4, &[Some(9), Some(2), Some(1)], value(1, 2, 9)),
         ("MERGE-3 a majority without samples", 4, &[None, None, None, Some(1)], none),
-        ("MERGE-3 of three", 4, &[None, None, Some(1)], none),
+        ("MERGE-3 two of three without samples", 4, &[None, None, Some(1)], none),
         ("MERGE-4 exactly half", 4, &[None, None, Some(1), Some(1)], unknown),
         ("MERGE-4 exactly half, with nothing to trim", 2, &[None, Some(1)], unknown),
         ("MERGE-4 two of three cannot be trimmed", 4, &[None, Some(1), Some(1)], unknown),
-        ("MERGE-4 three of four can", 4, &[None, Some(1), Some(2), Some(9)], value(2, 2, 2)),
+        ("MERGE-4 three of four can be trimmed", 4, &[None, Some(1), Some(2), Some(9)], value(2, 2, 2)),
         ("n = 5, all", 5, &[Some(1), Some(2), Some(3), Some(4), Some(5)], value(2, 3, 4)),
         ("n = 5, a quorum", 5, &[Some(1), Some(2), Some(3), Some(4)], value(1, 2, 4)),
         ("n = 5, below a quorum", 5, &[Some(1), Some(2), Some(3)], value(1, 2, 3)),
@@ -144,7 +144,7 @@ fn a_report_does_not_stand_for_a_source_that_it_missed() {
         of_source
     });
     let counted = CountedReports::new(Rules::NEWEST, size(4), distinct, BTreeSet::new());
-    let said = counted.by_report(&indicators.each_ref()).expect("they did not see the same");
+    let said = counted.by_report(&indicators.each_ref()).expect("the reports differ");
     assert_eq!((said.reports.len(), said.one_honest), (1, 2));
 }
 
@@ -177,16 +177,16 @@ fn an_indicator_is_computed_within_each_report() {
         ("smallest of the smallest", &levels, Statistic::Min, Combine::Min, Some(1)),
         ("the mean over all values", &levels, Statistic::Mean, Combine::Sum, Some(4)),
         ("the larger mean", &levels, Statistic::Mean, Combine::Max, Some(4)),
-        ("a level does not rise", &levels, Statistic::Increase, Combine::Sum, None),
-        ("rises and counts", &mixed, Statistic::Increase, Combine::Sum, Some(8)),
+        ("a gauge has no increase", &levels, Statistic::Increase, Combine::Sum, None),
+        ("counter increases and histogram counts", &mixed, Statistic::Increase, Combine::Sum, Some(8)),
         ("a mean over levels and distributions", &mixed, Statistic::Mean, Combine::Sum, Some(8)),
         ("only the level has a last value", &mixed, Statistic::Last, Combine::Sum, Some(2)),
-        ("no values came, so there is no mean", &empty, Statistic::Mean, Combine::Sum, None),
+        ("an empty histogram has no mean", &empty, Statistic::Mean, Combine::Sum, None),
         ("a quantile over the values of all series", &waits, Statistic::P99, Combine::Sum, Some(64)),
         ("the largest of the series' quantiles", &waits, Statistic::P99, Combine::Max, Some(1_024)),
         ("the smallest of the series' medians", &waits, Statistic::P50, Combine::Min, Some(16)),
-        ("where values lie is not known", &mixed, Statistic::P90, Combine::Sum, None),
-        ("but a count of zero", &empty, Statistic::Increase, Combine::Sum, Some(0)),
+        ("a histogram without buckets has no quantile", &mixed, Statistic::P90, Combine::Sum, None),
+        ("an empty histogram has an increase of zero", &empty, Statistic::Increase, Combine::Sum, Some(0)),
     ];
     for (name, summary, statistic, combine, expected) in cases {
         assert_eq!(
@@ -214,7 +214,11 @@ fn a_selector_needs_all_that_it_names() {
         ("its resource's attribute", with(None, &[("zone", text("z1"))]), true),
         ("both", with(Some("airflow"), &[("task", text("a")), ("zone", text("z1"))]), true),
         ("another value", with(None, &[("task", text("b"))]), false),
-        ("one it has and one it has not", with(None, &[("task", text("a")), ("dag", text("a"))]), false),
+        (
+            "one matching and one missing attribute",
+            with(None, &[("task", text("a")), ("dag", text("a"))]),
+            false,
+        ),
     ];
     for (name, selector, expected) in cases {
         for rules in [Rules::One, Rules::Two] {

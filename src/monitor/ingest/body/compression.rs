@@ -74,7 +74,9 @@ pub(crate) fn unsnap(body: &[u8], most: usize) -> Result<Vec<u8>, DecodeError> {
     let claimed = snap::raw::decompress_len(body).map_err(|error| refused(error.to_string()))?;
     if claimed > body.len() * MOST_SNAPPY_GROWTH {
         let held = body.len();
-        return Err(refused(format!("it claims {claimed} bytes, more than {held} bytes of it can hold")));
+        return Err(refused(format!(
+            "its header declares {claimed} bytes, more than a body of {held} bytes can expand to"
+        )));
     }
     if claimed > most {
         return Err(too_large(most));
@@ -112,13 +114,15 @@ fn inflate(body: &[u8], most: usize) -> Result<Vec<u8>, DecodeError> {
         }
         match status {
             Status::StreamEnd if stream.total_in() == body.len() as u64 => return Ok(plain),
-            Status::StreamEnd => return Err(refused("bytes follow the end of the stream".to_owned())),
+            Status::StreamEnd => {
+                return Err(refused("there is trailing data after the end of the stream".to_owned()));
+            }
             Status::Ok | Status::BufError => {
                 let moved = before != (stream.total_in(), stream.total_out());
                 if plain.len() == plain.capacity() {
                     plain.reserve(plain.capacity());
                 } else if !moved || stream.total_in() == body.len() as u64 {
-                    return Err(refused("the stream is cut short".to_owned()));
+                    return Err(refused("the stream is truncated".to_owned()));
                 }
             }
         }

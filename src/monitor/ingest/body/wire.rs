@@ -4,10 +4,10 @@
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum WireError {
     /// The input ends in the middle of a field.
-    #[error("it is cut short")]
+    #[error("the input is truncated")]
     CutShort,
     /// A varint has more than 64 bits.
-    #[error("a number is too long")]
+    #[error("a varint is longer than 64 bits")]
     LongVarint,
     /// A field's tag is zero, or its wire type is not known.
     #[error("a field's tag is invalid")]

@@ -22,7 +22,7 @@ pub const RETRY_AFTER_SECONDS: &str = "30";
 /// window's grace period, so that retried samples are still counted.
 pub const RETRY_SOON_SECONDS: &str = "1";
 
-pub(super) const OVERLOADED: &str = "too much telemetry is waiting already";
+pub(super) const OVERLOADED: &str = "ingest is overloaded: too much telemetry is waiting to be processed";
 
 /// The header that carries warnings in a remote write response, which has no body.
 const WARNING_HEADER: &str = "quorate-warning";

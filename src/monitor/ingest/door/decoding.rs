@@ -159,8 +159,11 @@ impl Decoding {
     /// Acquires all workers for large bodies, to simulate a busy decoder.
     #[cfg(test)]
     pub(crate) async fn occupy_large(&self) -> OwnedSemaphorePermit {
-        let workers = u32::try_from(LARGE_WORKERS).expect("there are few");
-        Arc::clone(&self.large.workers).acquire_many_owned(workers).await.expect("lanes are never closed")
+        let workers = u32::try_from(LARGE_WORKERS).expect("the worker count fits in u32");
+        Arc::clone(&self.large.workers)
+            .acquire_many_owned(workers)
+            .await
+            .expect("the semaphore is never closed")
     }
 }
 

@@ -128,7 +128,7 @@ async fn points_that_do_not_count_are_told_in_the_form_of_the_request() {
     let response = post(&router, "/v1/metrics", &[PROTOBUF], recorded.body).await;
     assert_eq!(response.headers()[header::CONTENT_TYPE], "application/x-protobuf");
     let body = response.into_body().collect().await.expect("the body is there").to_bytes();
-    let answer = ExportMetricsServiceResponse::decode(body).expect("it is an answer of OTLP");
+    let answer = ExportMetricsServiceResponse::decode(body).expect("the body is an OTLP response");
     assert!(answer.partial_success.is_some_and(|partial| partial.rejected_data_points > 0));
     let rejected: Vec<_> = monitor.counters().rejected_points().filter(|(_, points)| *points > 0).collect();
     assert!(matches!(rejected[..], [(Reason::Future, points)] if points > 1), "{rejected:?}");
@@ -189,20 +189,20 @@ async fn while_the_monitor_stands_still_the_door_fills_its_queue_and_frees_all_o
         let response = post(&router, "/v1/metrics", &[JSON], gauge(&[1])).await;
         assert_turned_away(&response);
         assert!(text(response).await.contains("waiting"));
-        assert_eq!(monitor.queued(), queued, "what is turned away is not kept");
+        assert_eq!(monitor.queued(), queued, "a rejected request is not queued");
     }
     assert_eq!(queued.0, MAX_QUEUED_BATCHES);
     assert_eq!((counters.taken(), counters.overloaded()), (MAX_QUEUED_BATCHES as u64, 50));
 
     let owner = tokio::spawn(owner.run());
     let closed = monitor.close(WindowIndex::containing(NOW, WINDOW)).await.expect("it is open");
-    assert!(!closed.unseen.is_empty(), "samples of the window were turned away");
+    assert!(!closed.unseen.is_empty(), "the window is incomplete because requests were rejected");
     assert_eq!(monitor.counters().accepted_points(), MAX_QUEUED_BATCHES as u64);
     assert_eq!(monitor.queued(), (0, 0));
     let response = post(&router, "/v1/metrics", &[JSON], gauge(&[10_000])).await;
     assert_eq!(response.status(), StatusCode::OK);
     drop((monitor, router));
-    owner.await.expect("it ends when nobody can ask any more");
+    owner.await.expect("the task exits when all handles are dropped");
 }
 
 #[tokio::test]
@@ -294,21 +294,21 @@ async fn bodies_that_arrive_share_a_bounded_room_and_nobody_waits_for_it() {
         let (router, body) = (router.clone(), Body::new(Slow(body)));
         tokio::spawn(async move { post(&router, "/v1/metrics", &[JSON], body).await })
     };
-    sender.send(vec![b' '; 7 * 1024 + 1]).expect("somebody reads");
+    sender.send(vec![b' '; 7 * 1024 + 1]).expect("the receiver is open");
     while door.room.taken() < 8 {
         tokio::task::yield_now().await;
     }
     assert_turned_away(&post(&router, "/v1/metrics", &[JSON], gauge(&[1])).await);
 
-    sender.send(b"{}".to_vec()).expect("somebody reads");
+    sender.send(b"{}".to_vec()).expect("the receiver is open");
     drop(sender);
     assert_eq!(slow.await.expect("it is answered").status(), StatusCode::OK);
     assert_eq!(post(&router, "/v1/metrics", &[JSON], gauge(&[1])).await.status(), StatusCode::OK);
-    assert_eq!(door.room.taken(), 0, "all room is given back");
+    assert_eq!(door.room.taken(), 0, "all memory permits are released");
 
     // Without `Content-Length`, the size limit is enforced as the bytes arrive.
     let (sender, body) = mpsc::unbounded_channel();
-    (0..5).for_each(|_| sender.send(vec![b' '; MAX_BODY_BYTES / 4]).expect("somebody reads"));
+    (0..5).for_each(|_| sender.send(vec![b' '; MAX_BODY_BYTES / 4]).expect("the receiver is open"));
     drop(sender);
     door.room = reading::room(2 * MAX_BODY_BYTES);
     let response = post(&routes_of(door), "/v1/metrics", &[JSON], Body::new(Slow(body))).await;
@@ -373,7 +373,10 @@ async fn what_does_not_count_is_told_by_source() {
     };
     assert_eq!(airflow.collect::<Vec<_>>(), [("airflow", counts), ("prefect", unknown)]);
     let others = std::collections::BTreeMap::from([(Reason::Future, 1), (Reason::BadSource, 1)]);
-    assert_eq!(tally.others.refused, others, "a source gets counts of its own once a point of it counts");
+    assert_eq!(
+        tally.others.refused, others,
+        "a source gets separate counters only after one of its points is accepted"
+    );
     let example = &tally.others.examples[&Reason::BadSource];
     assert!(
         example.starts_with("open_slots of \"no source!\": its source must have a name of 1 to 128"),
@@ -434,7 +437,7 @@ async fn remote_write_and_plain_samples_are_counted_as_otlp_is() {
     let [(depth, SeriesSummary::Level { samples: 2, .. }), (runs, SeriesSummary::Increase { increase, .. })] =
         series[..]
     else {
-        panic!("a level and a sum that rises: {series:?}");
+        panic!("expected a gauge and a counter: {series:?}");
     };
     let sources = [depth.source.as_str(), runs.source.as_str()];
     assert_eq!((depth.name.as_str(), runs.name.as_str(), sources), ("depth", "runs_total", ["etl"; 2]));
@@ -452,7 +455,7 @@ async fn a_wrong_body_of_remote_write_or_of_plain_samples_is_refused_with_a_text
     let snappy = |plain: &[u8]| snap::raw::Encoder::new().compress_vec(plain).expect("memory can be written");
     let (label, write) = (snappy(b"\x0a\x04\x0a\x05\x12\x00"), "/api/v1/write");
     let table: [(&str, &[_], &[u8], u16, &str); 8] = [
-        (write, &REMOTE_WRITE, &label, 400, "series 1, byte 2 after decompression: it is cut short"),
+        (write, &REMOTE_WRITE, &label, 400, "series 1, byte 2 after decompression: the input is truncated"),
         (write, &REMOTE_WRITE, b"\x05", 400, "the body is not valid snappy"),
         (write, &REMOTE_WRITE, &claims, 413, "more than 16777216 bytes after decompression"),
         (write, &[PROTOBUF], &label, 415, "send snappy"),
@@ -476,7 +479,7 @@ async fn all_forms_share_the_queue_and_others_than_otlp_may_ask_again_soon() {
     let (router, counters) = patient_routes(monitor.clone(), Duration::ZERO);
     for n in 0..MAX_QUEUED_BATCHES as u64 {
         let response = post(&router, "/v1/samples", &[JSON], plain_samples(&[n])).await;
-        assert_eq!(response.status(), StatusCode::ACCEPTED, "it is queued, and nobody waited for more");
+        assert_eq!(response.status(), StatusCode::ACCEPTED, "the batch is queued but not yet processed");
     }
     let table: [(&str, &[_], _, _, _); 3] = [
         ("/api/v1/write", &REMOTE_WRITE, written("depth", &[1.0]), 503, RETRY_SOON_SECONDS),
@@ -491,9 +494,9 @@ async fn all_forms_share_the_queue_and_others_than_otlp_may_ask_again_soon() {
     assert_eq!(counters.overloaded(), 3);
     let owner = tokio::spawn(owner.run());
     let closed = monitor.close(WindowIndex::containing(NOW, WINDOW)).await.expect("it is open");
-    assert!(!closed.unseen.is_empty(), "samples of the window were turned away");
+    assert!(!closed.unseen.is_empty(), "the window is incomplete because requests were rejected");
     drop((monitor, router));
-    owner.await.expect("it ends when nobody can ask any more");
+    owner.await.expect("the task exits when all handles are dropped");
 }
 
 #[tokio::test]
@@ -525,7 +528,7 @@ async fn a_burst_of_large_bodies_marks_the_sources_of_its_own_token_and_keeps_no
     assert_eq!(
         patient.await.expect("it is answered").status(),
         StatusCode::OK,
-        "there is a place for others"
+        "other tenants still have capacity"
     );
     for answered in burst {
         answered.await.expect("it is answered");
@@ -546,13 +549,13 @@ async fn batches_that_find_the_queue_full_mark_their_own_sources() {
     let speaker = |name: &str| SpeaksFor(Arc::new([SourceId::new(name).expect("a valid name")].into()));
     let (loud, quiet) = (speaker("loud"), speaker("quiet"));
     while monitor.queue(batch("loud"), Some(&loud)).is_ok() {}
-    monitor.queue(batch("quiet"), Some(&quiet)).expect("there is room for others");
+    monitor.queue(batch("quiet"), Some(&quiet)).expect("other tenants still have capacity");
     let owner = tokio::spawn(owner.run());
     let closed = monitor.close(WindowIndex::containing(NOW, WINDOW)).await.expect("it is open");
     let sources = [SourceId::new("loud").expect("a valid name")].into();
     assert_eq!(closed.unseen, Unseen { sources, ..Unseen::default() });
     drop(monitor);
-    owner.await.expect("it ends when nobody can ask any more");
+    owner.await.expect("the task exits when all handles are dropped");
 }
 
 #[tokio::test]

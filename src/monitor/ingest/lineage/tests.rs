@@ -146,10 +146,10 @@ fn open_runs_survive_a_restart_and_count_at_once_where_nothing_was_lost() {
         writers(&monitor.close(ending_at(second)).expect("it is open"))
     };
     let rows = [
-        (Saved::Stopped, Some(0), Some(2), "the relay kept what came meanwhile"),
-        (Saved::Stopped, Some(22), None, "the relay lost something"),
-        (Saved::Stopped, None, None, "nobody kept what came meanwhile"),
-        (Saved::Running, Some(0), None, "it crashed"),
+        (Saved::Stopped, Some(0), Some(2), "the relay buffered events during the restart"),
+        (Saved::Stopped, Some(22), None, "the relay lost events"),
+        (Saved::Stopped, None, None, "no relay buffered events during the restart"),
+        (Saved::Running, Some(0), None, "the replica crashed"),
     ];
     for (saved, relay_since, expected, why) in rows {
         let before = Lineage::default();
@@ -157,7 +157,7 @@ fn open_runs_survive_a_restart_and_count_at_once_where_nothing_was_lost() {
         let bytes = before.save(saved).expect("there are events");
         assert!(!String::from_utf8_lossy(&bytes).contains("Private"));
         assert!(Lineage::restore(&bytes[..bytes.len() - 1], at(25)).is_none());
-        let after = Lineage::restore(&bytes, at(25)).expect("it is whole");
+        let after = Lineage::restore(&bytes, at(25)).expect("the saved state is intact");
         assert_eq!(close(&after, 40, start(28, "b", REBUILD), relay_since), expected, "{why}");
         assert_eq!(close(&after, 50, end(35, "a"), relay_since), Some(2), "{why}");
     }
@@ -176,7 +176,7 @@ fn runs_that_were_saved_under_rules_2_leave_lineage_partial_under_rules_3() {
         );
         assert!(!before.feed(&mut monitor(rules), ending_at(20), &origins));
         let after = Lineage::restore(&before.save(Saved::Stopped).expect("there are events"), at(25))
-            .expect("it is whole");
+            .expect("the saved state is intact");
         // Simulate a relay confirming delivery for the downtime.
         super::lock(&after.arrivals).turned_away_at = None;
         after.use_rules(Rules::Three);

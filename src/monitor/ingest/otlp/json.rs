@@ -46,7 +46,9 @@ pub(super) fn parse(body: &[u8]) -> Result<ExportRequest, serde_json::Error> {
     }
     let request: ExportRequest = serde_json::from_slice::<Option<_>>(body)?.unwrap_or_default();
     if request.snake_case.is_some() {
-        return Err(serde_json::Error::custom("OTLP's JSON spells it resourceMetrics, not resource_metrics"));
+        return Err(serde_json::Error::custom(
+            "the key must be spelled resourceMetrics in OTLP JSON, not resource_metrics",
+        ));
     }
     // A body with at least one key contains a quote.
     if request.resource_metrics.is_none() && body.contains(&b'"') {

@@ -21,7 +21,7 @@ pub struct Rename<'a> {
 
 impl std::fmt::Debug for Rename<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Rename").finish_non_exhaustive()
+        f.debug_struct("Renamer").finish_non_exhaustive()
     }
 }
 

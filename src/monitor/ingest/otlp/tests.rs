@@ -307,7 +307,7 @@ fn histograms_of_both_kinds_say_where_their_values_lie_in_either_form() {
             let [(_, Sample { measure: Measure::Growth(_, amount), .. })] = &points[..] else {
                 panic!("{kind} is {points:?}, {:?}", batch.refused());
             };
-            let buckets = amount.buckets.as_ref().expect("it says where its values lie");
+            let buckets = amount.buckets.as_ref().expect("the histogram has buckets");
             for (thousandths, value) in [250, 660, 1_000].into_iter().zip(expected) {
                 let found = buckets.quantile(thousandths).expect("there are values").to_f64();
                 assert!((found - value).abs() < 1e-3, "{kind} {point} at {thousandths}: {found}");
@@ -341,7 +341,7 @@ fn a_summary_is_a_distribution_and_a_gauge_for_each_quantile() {
     let mut zeros = point.clone();
     zeros["sum"] = 0.into();
     let mut without = point.clone();
-    without.as_object_mut().expect("it is one").remove("sum");
+    without.as_object_mut().expect("the point is an object").remove("sum");
     for batch in
         in_both_forms(&only("summary", &zeros)).into_iter().chain([decoded(&only("summary", &without))])
     {

@@ -61,7 +61,11 @@ fn what_is_not_text_is_refused_alone() {
     let replaced = read(
         "{\"source\": \"s\", \"samples\": [{\"name\": \"\u{fffd}\", \"at_ms\": 5, \"value\": 1, \"kind\": \"gauge\"}]}",
     );
-    assert_eq!(replaced.expect("it is text").len(), 1, "whoever writes it means it");
+    assert_eq!(
+        replaced.expect("the body is valid UTF-8").len(),
+        1,
+        "a literal U+FFFD in valid UTF-8 is accepted"
+    );
 }
 
 #[test]
@@ -127,7 +131,7 @@ fn a_sample_that_cannot_be_counted_is_refused_alone_and_says_why() {
         let batch =
             read(&format!(r#"{{"source":"s","samples":[{wrong},{good}]}}"#)).expect("it is well-formed");
         assert_eq!(batch.refused(), &BTreeMap::from([(reason, 1)]), "{wrong}");
-        assert_eq!(batch.len(), 1, "the good one counts");
+        assert_eq!(batch.len(), 1, "the valid sample is accepted");
     }
 }
 
@@ -165,8 +169,8 @@ fn a_slip_is_answered_with_its_line_and_column() {
     ]);
     let long = format!(r#"{{"{}": 1}}"#, "x".repeat(10_000));
     assert!(
-        read(&long).expect_err("it is not known").to_string().len() < 400,
-        "a client's text is told in part"
+        read(&long).expect_err("the field is unknown").to_string().len() < 400,
+        "client input is truncated in the error"
     );
 }
 
@@ -193,11 +197,11 @@ fn a_slip_in_a_sample_is_answered_with_its_line_and_column() {
             "invalid value: string \"+1\", expected milliseconds since 1970",
         ),
         (with(r#""value": 1"#, r#""value": "NaN""#), "line 3, column 42: \"NaN\" is not a decimal number"),
-        (with(r#""value": 1"#, r#""value": null"#), "expected a number or the text of a decimal number"),
+        (with(r#""value": 1"#, r#""value": null"#), "expected a number or a decimal string"),
         (and(r#""kind": "gauge""#), "duplicate field `kind`"),
-        (and(r#""start_ms": 1"#), "a gauge has no start_ms"),
-        (and(r#""attributes": {"a": 1.5}"#), "expected a text, a truth value or a whole number"),
-        (and(&format!("\"attributes\": {{{}}}", many.join(","))), "a sample has at most 64 attributes"),
+        (and(r#""start_ms": 1"#), "start_ms is not allowed on a gauge"),
+        (and(r#""attributes": {"a": 1.5}"#), "expected a string, a boolean or a 64-bit integer"),
+        (and(&format!("\"attributes\": {{{}}}", many.join(","))), "a sample may have at most 64 attributes"),
     ]);
 }
 
@@ -205,7 +209,10 @@ fn a_slip_in_a_sample_is_answered_with_its_line_and_column() {
 fn more_samples_or_members_than_a_request_may_have_are_refused() {
     let colons = ":".repeat(super::MAX_COLONS + 1);
     let error = read(&format!(r#"{{"source": "{colons}"}}"#)).expect_err("there are too many").to_string();
-    assert!(error.ends_with("it has more than 1000000 members; send it in parts"), "{error}");
+    assert!(
+        error.ends_with("it has more than 1000000 object members; split it into smaller requests"),
+        "{error}"
+    );
     let sample = r#"{"name":"m","at_ms":1,"value":1,"kind":"gauge"},"#;
     let mut samples = sample.repeat(super::MAX_POINTS + 1);
     samples.pop();

@@ -179,7 +179,7 @@ fn a_point_that_cannot_be_counted_is_refused_alone_and_says_why() {
     for (wrong, reason, refused) in table {
         let batch = decoded(&body(vec![wrong, one("good", &[(1.0, 1)])])).expect("it is well-formed");
         assert_eq!(batch.refused(), &BTreeMap::from([(reason, refused)]));
-        assert_eq!(points(&batch).len(), 1, "{reason}: the good one counts");
+        assert_eq!(points(&batch).len(), 1, "{reason}: the valid series is accepted");
     }
 }
 
@@ -215,8 +215,16 @@ fn metadata_tells_counters_and_gauges_apart_whatever_their_names() {
     };
     let (gauge, rising) = (MetricKind::Gauge, MetricKind::RisingSum);
     assert_eq!(kinds(Rules::One, &types), [(gauge, 0), (rising, 0), (rising, 1)]);
-    assert_eq!(kinds(Rules::One, &types), [(gauge, 0), (rising, 0), (rising, 1)], "rules 1 learn nothing");
-    assert_eq!(kinds(Rules::Two, &types), [(gauge, 0), (rising, 0), (rising, 0)], "nothing is known yet");
+    assert_eq!(
+        kinds(Rules::One, &types),
+        [(gauge, 0), (rising, 0), (rising, 1)],
+        "rules version 1 ignores metadata"
+    );
+    assert_eq!(
+        kinds(Rules::Two, &types),
+        [(gauge, 0), (rising, 0), (rising, 0)],
+        "no metadata has been stored yet"
+    );
     assert_eq!(kinds(Rules::Two, &types), [(rising, 0), (gauge, 0), (rising, 0)]);
 }
 
@@ -378,7 +386,7 @@ fn what_the_collector_and_vector_write_adds_up() {
         let level = closed.get(&key("unknown_service", name, attributes));
         assert!(matches!(level, Some(SeriesSummary::Level { samples: 2, .. })), "{name}: {level:?}");
     }
-    assert_eq!(closed.len(), 7, "target_info is one, too, and what has ended is none: {:?}", closed.keys());
+    assert_eq!(closed.len(), 7, "target_info is included and the stale series is not: {:?}", closed.keys());
 }
 
 #[test]
@@ -397,9 +405,9 @@ fn labels_are_taken_as_prometheus_takes_them() {
         flawed(&[("__name__", "m"), ("", "1")]),
         not_text,
     ] {
-        let batch = decoded(&refused).expect("one series alone is flawed");
+        let batch = decoded(&refused).expect("only one series is invalid");
         assert_eq!(batch.refused(), &BTreeMap::from([(Reason::BadAttribute, 1)]));
-        assert_eq!(points(&batch).len(), 1, "the other one counts");
+        assert_eq!(points(&batch).len(), 1, "the valid series is accepted");
     }
 }
 
@@ -443,16 +451,21 @@ fn a_wrong_body_is_refused_with_its_place_the_reason_and_what_is_allowed() {
         ),
         (
             cut,
-            "byte 0 after decompression: it is cut short; an encoded protobuf message is expected".to_owned(),
+            "byte 0 after decompression: the input is truncated; an encoded protobuf message is \
+             expected"
+                .to_owned(),
         ),
         (
             b"\x10\x01\x0a\x02\x0a\x05".to_vec(),
-            "series 1, byte 4 after decompression: it is cut short; an encoded protobuf message is expected"
+            "series 1, byte 4 after decompression: the input is truncated; an encoded protobuf message \
+             is expected"
                 .to_owned(),
         ),
         (
             b"\x08".to_vec(),
-            "byte 0 after decompression: it is cut short; an encoded protobuf message is expected".to_owned(),
+            "byte 0 after decompression: the input is truncated; an encoded protobuf message is \
+             expected"
+                .to_owned(),
         ),
     ];
     let told = |plain: &[u8]| decoded(plain).expect_err("it is wrong").to_string();
@@ -479,7 +492,8 @@ fn what_is_no_snappy_or_claims_too_much_is_refused_before_it_is_decompressed() {
     let error = refused(&claims, MAX_DECOMPRESSED_BYTES).to_string();
     assert_eq!(
         error,
-        "the body is not valid snappy: it claims 4294967295 bytes, more than 105 bytes of it can hold"
+        "the body is not valid snappy: its header declares 4294967295 bytes, more than a body of 105 \
+         bytes can expand to"
     );
     let large = snapped(&vec![b' '; 300_000]);
     let expected = DecodeError::TooLarge { most: 299_999, decompressed: true };
@@ -551,8 +565,7 @@ fn what_prometheus_sends_adds_up_to_what_its_target_said() {
         check_type(request.content_type.as_deref()).expect("it is of version 1");
         let encoding = request.content_encoding.as_deref();
         let batch = decode(&request.body, encoding, MAX_DECOMPRESSED_BYTES, &Context::default());
-        for (reason, points) in
-            monitor.ingest(&batch.expect("Prometheus sends what it should"), first).rejected
+        for (reason, points) in monitor.ingest(&batch.expect("Prometheus sends valid bodies"), first).rejected
         {
             *refused.entry(reason).or_insert(0) += points;
         }
@@ -577,9 +590,13 @@ fn what_prometheus_sends_adds_up_to_what_its_target_said() {
     assert_eq!(of("etl_task_seconds_bucket", &[("le", "+Inf")]), rose(40), "2 k + 1");
     assert_eq!(of("etl_task_seconds_sum", &[]), rose(30), "1.5 k");
     assert_eq!(of("etl_task_seconds_count", &[]), rose(40), "2 k + 1");
-    assert_eq!(of("etl_queue_depth", &[("pool", "extract_pool")]), None, "the level ended with its target");
+    assert_eq!(
+        of("etl_queue_depth", &[("pool", "extract_pool")]),
+        None,
+        "the gauge ended when its target stopped"
+    );
     let Some(SeriesSummary::Level { last, min, max, samples, .. }) = of("up", &[]) else {
-        panic!("Prometheus says whether its target is up");
+        panic!("expected the `up` gauge from Prometheus");
     };
     assert_eq!((last, min, max, samples), (Quantity::ZERO, Quantity::ZERO, Quantity::ONE, 8));
     let sources: std::collections::BTreeSet<&str> = closed.keys().map(|key| key.source.as_str()).collect();
@@ -655,7 +672,7 @@ proptest! {
                 expected.push((key(source, name, &attributes), sample));
             }
         }
-        let batch = decoded(&plain).expect("the reference writes what is well-formed");
+        let batch = decoded(&plain).expect("the reference encoder's output is well-formed");
         prop_assert_eq!(points(&batch), expected);
         prop_assert_eq!(batch.refused().values().sum::<u64>(), refused);
     }

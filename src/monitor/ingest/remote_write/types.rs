@@ -103,7 +103,7 @@ mod tests {
         assert!(!rises(None, "runs") && rises(None, "open_total"));
         types.learn(None, &[("runs".to_owned(), true), ("open_total".to_owned(), false)]);
         assert!(rises(None, "runs") && !rises(None, "open_total"));
-        assert!(!rises(Some(&speaker), "runs"), "that was said by others");
+        assert!(!rises(Some(&speaker), "runs"), "another tenant's metadata does not apply");
         types.learn(None, &[("runs".to_owned(), false)]);
         assert!(!rises(None, "runs"));
         let many: Vec<_> = (0..=MAX_NAMES).map(|n| (format!("m{n}"), true)).collect();

@@ -46,6 +46,6 @@ fn a_source_that_policies_name_finds_a_place_in_the_queue_whoever_fills_it() {
     assert!(is_queued(&["named"]));
     assert!(
         !is_queued(&["named", "invented"]),
-        "a source's reserved slots take only batches that are all its own"
+        "a batch with points from other sources cannot use a source's reserved capacity"
     );
 }

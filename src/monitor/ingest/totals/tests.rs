@@ -66,9 +66,9 @@ fn assert_adds_up(
     };
     match summary {
         SeriesSummary::Level { .. } if kind == MetricKind::Sum => {
-            close(*rise.expect("sums that may fall have a rise"), "increase");
+            close(*rise.expect("a non-monotonic sum has an increase"), "increase");
         }
-        SeriesSummary::Awaited(_) => panic!("totals await nothing"),
+        SeriesSummary::Awaited(_) => panic!("totals never contain pending summaries"),
         SeriesSummary::Level { last, .. } => close(*last, "last"),
         SeriesSummary::Increase { increase, .. } => {
             assert_eq!(increase.to_i64(), line["increase"].as_i64(), "{line}");

@@ -32,10 +32,22 @@ fn what_a_policy_has_moved_in_the_last_hour_holds_it_back() {
     // Each row has the requested change from 3 slots (bounds 2 to 10, maximum step 4), the controls, the
     // logged plans, and the expected decision.
     let rows: Vec<(&str, Change, Controls, Moves, Decision)> = vec![
-        ("room for one", add(3), up(3), TWO, fired(slots(3), slots(4), Some(Limit::SlotsPerHour))),
-        ("no room", add(3), up(2), TWO, held(Hold::SlotsPerHour { until: Some(until(3_000, 3_600)) })),
-        ("down has its own", add(-1), up(1), TWO, fired(slots(3), slots(2), None)),
-        ("no room down", add(-1), down(1), TWO, held(Hold::SlotsPerHour { until: Some(until(600, 3_600)) })),
+        (
+            "one slot left in the budget",
+            add(3),
+            up(3),
+            TWO,
+            fired(slots(3), slots(4), Some(Limit::SlotsPerHour)),
+        ),
+        ("budget used up", add(3), up(2), TWO, held(Hold::SlotsPerHour { until: Some(until(3_000, 3_600)) })),
+        ("down has a separate budget", add(-1), up(1), TWO, fired(slots(3), slots(2), None)),
+        (
+            "down budget used up",
+            add(-1),
+            down(1),
+            TWO,
+            held(Hold::SlotsPerHour { until: Some(until(600, 3_600)) }),
+        ),
         ("others do not count", add(3), up(3), OTHERS, fired(slots(3), slots(6), None)),
         (
             "after a move up",
@@ -59,14 +71,14 @@ fn what_a_policy_has_moved_in_the_last_hour_holds_it_back() {
             fired(slots(3), slots(4), None),
         ),
         (
-            "its plans of the hour",
+            "hourly plan limit reached",
             add(1),
             Controls { plans_per_hour: Some(2), ..acting },
             TWO,
             held(Hold::PolicyPlansPerHour { until: Some(until(3_000, 3_600)) }),
         ),
         (
-            "room for a plan",
+            "one plan left in the budget",
             add(1),
             Controls { plans_per_hour: Some(3), ..acting },
             TWO,

@@ -30,10 +30,10 @@ fn no_more_targets_change_at_once_than_policy_and_cluster_allow() {
     let rows: [Row; 8] = [
         ("no bound", none, 1000, &[], &[0, 1, 2, 3]),
         ("half of them", none, 500, &[], &[0, 1]),
-        ("half, and one is", none, 500, &[3], &[0, 3]),
-        ("half, and two are", none, 500, &[1, 3], &[1, 3]),
-        ("one always may", none, 1, &[], &[0]),
-        ("not beside another", none, 1, &[2], &[2]),
+        ("half, with one already changing", none, 500, &[3], &[0, 3]),
+        ("half, with two already changing", none, 500, &[1, 3], &[1, 3]),
+        ("one target may always change", none, 1, &[], &[0]),
+        ("but not while another is changing", none, 1, &[2], &[2]),
         ("a policy's own", [None, Some(250), None, None], 1000, &[], &[0, 2, 3]),
         ("never more than the cluster's", [Some(1000), Some(1000), None, None], 250, &[], &[0]),
     ];

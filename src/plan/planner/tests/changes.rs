@@ -247,7 +247,7 @@ fn a_retry_is_owed_for_a_remembered_failure_until_one_has_covered_it() {
     let rows: Vec<Owed> = vec![
         ("uncovered", Symptom::Threshold, retried(before), 3, none, rested(before)),
         ("covered", Symptom::Threshold, retried(close), 3, Box::new(|_| {}), None),
-        ("out of reach", Symptom::Threshold, retried(before), 61, Box::new(|_| {}), None),
+        ("beyond the retry horizon", Symptom::Threshold, retried(before), 61, Box::new(|_| {}), None),
         ("only disputed", Symptom::Disputed, retried(before), 3, Box::new(|_| {}), None),
         (
             "in a window that is not confirmed",
@@ -258,7 +258,7 @@ fn a_retry_is_owed_for_a_remembered_failure_until_one_has_covered_it() {
             None,
         ),
         (
-            "in the rest",
+            "during the cooldown",
             Symptom::Threshold,
             retried(before),
             3,

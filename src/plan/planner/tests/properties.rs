@@ -252,7 +252,7 @@ fn mended(mut genesis: Genesis) -> Genesis {
             genesis.policies[place].action = None;
         }
     }
-    genesis.check().expect("it is mended");
+    genesis.check().expect("the genesis is now valid");
     genesis
 }
 

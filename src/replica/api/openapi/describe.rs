@@ -65,18 +65,19 @@ impl Description {
         let mut schemas = self.schemas.take_definitions(true);
         let error = json!({
             "type": "object",
-            "properties": {"error": {"type": "string", "description": "What is wrong, for people"}},
+            "properties": {"error": {"type": "string", "description": "A human-readable description of the error"}},
             "required": ["error"],
         });
-        assert_eq!(schemas.insert("Error".to_owned(), error), None, "a type is called Error");
+        assert_eq!(schemas.insert("Error".to_owned(), error), None, "another schema is already named Error");
         json!({
             "openapi": "3.1.0",
             "info": {
                 "title": "quorate",
                 "version": "1",
-                "description": "The HTTP API of a replica. Envelopes hold signed documents (docs/formats.md); everything else is this \
-                    replica's own word. Members may be added to answers: ignore those that you do not know. Requests that are too \
-                    large, too slow or too many get 408, 413, 414 or 503 from any path.",
+                "description": "The HTTP API of a replica. Envelopes contain signed documents (docs/formats.md); all \
+                 other data is unsigned and reflects only this replica's view. Responses may gain new \
+                 fields, so ignore unknown ones. Any path can return 408, 413, 414 or 503 if requests \
+                 are too large, too slow or too frequent.",
             },
             "paths": self.paths,
             "components": {
@@ -84,8 +85,8 @@ impl Description {
                 "securitySchemes": {"token": {
                     "type": "http",
                     "scheme": "bearer",
-                    "description": "From `quorate token create`, with one of the scopes that an operation names. A replica without a file \
-                        of tokens asks for none",
+                    "description": "A token from `quorate token create` with one of the scopes that the operation \
+                     lists. A replica without a token file does not require one",
                 }},
             },
         })

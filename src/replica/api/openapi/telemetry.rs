@@ -20,46 +20,48 @@ const fn of_metrics(full: u16) -> [(u16, &'static str); 5] {
         (400, "The body is malformed"),
         (408, "The body did not arrive in time"),
         (413, "The body is too large"),
-        (422, "A point belongs to a source that the token does not speak for"),
-        (full, "Too much telemetry waits: send it again after `Retry-After`"),
+        (422, "A point belongs to a source that the token is not authorized for"),
+        (full, "The ingest queue is full: retry after `Retry-After`"),
     ]
 }
 
 pub(super) fn describe(document: &mut Description) {
     let metrics = document.post("/v1/metrics", "Post metrics as OTLP").note(&aliases(&METRICS_PATHS[1..]));
-    otlp(metrics, "Taken; `partialSuccess` tells of points that do not count", &of_metrics(429));
+    otlp(metrics, "Accepted. `partialSuccess` reports any rejected points", &of_metrics(429));
     for (path, summary) in
         [("/v1/traces", "Post traces, which are dropped"), ("/v1/logs", "Post logs, which are dropped")]
     {
         let others = DROPPED_PATHS.into_iter().filter(|other| *other != path && other.contains(path));
         let others: Vec<&str> = others.collect();
-        otlp(document.post(path, summary).note(&aliases(&others)), "Taken and dropped", &[]);
+        otlp(document.post(path, summary).note(&aliases(&others)), "Accepted and dropped", &[]);
     }
     let protobuf = json!({"application/x-protobuf": {}});
     let write =
         document.post("/api/v1/write", "Post metrics as Prometheus remote write 1.0").takes(&protobuf);
-    refuse(write.answers(204, "Taken", json!({})), &of_metrics(503), json!({}));
+    refuse(write.answers(204, "Accepted", json!({})), &of_metrics(503), json!({}));
     samples(document.post("/v1/samples", "Post plain samples"));
     lineage(document.post(LINEAGE_PATHS[0], "Post an OpenLineage event"));
     lineage(document.post(LINEAGE_PATHS[1], "Post a list of OpenLineage events"));
-    let mut heartbeats =
-        document.post(HEARTBEATS_PATH, "Say up to when a relay has delivered everything, by source");
+    let mut heartbeats = document.post(
+        HEARTBEATS_PATH,
+        "Confirm, per source, the time up to which a relay has delivered all telemetry",
+    );
     let body = heartbeats.schema::<Heartbeat>();
     let answer = heartbeats.schema::<HeartbeatAnswer>();
     heartbeats
         .takes(&json!({"application/json": {"schema": body}}))
-        .answers(200, "Taken", json!({"application/json": {"schema": answer}}))
+        .answers(200, "Accepted", json!({"application/json": {"schema": answer}}))
         .refuses(&[
             (400, "The body is not a heartbeat"),
             (408, "The body did not arrive in time"),
             (413, "The body is too large"),
-            (503, "Too much telemetry waits"),
+            (503, "The ingest queue is full"),
         ]);
     let mut forget = document.post(FORGET_PATH, "Stop waiting for a relay that will not return");
     let (body, answer) = (forget.schema::<ForgetRelay>(), forget.schema::<Forgotten>());
     forget
         .takes(&json!({"application/json": {"schema": body}}))
-        .answers(200, "The sources that it carried", json!({"application/json": {"schema": answer}}))
+        .answers(200, "The sources that the relay forwarded", json!({"application/json": {"schema": answer}}))
         .refuses(&[(400, "The body does not name a relay")]);
 }
 
@@ -93,7 +95,7 @@ fn samples(mut operation: Operation<'_>) {
             "name": {"type": "string"},
             "at_ms": whole,
             "start_ms": whole,
-            "value": {"type": ["number", "string"], "description": "As text it is exact to 9 places"},
+            "value": {"type": ["number", "string"], "description": "A string value is exact to 9 decimal places"},
             "kind": {"enum": ["gauge", "counter", "increase"]},
             "attributes": {"type": "object", "additionalProperties": {"type": ["string", "boolean", "integer"]}},
         },
@@ -109,8 +111,12 @@ fn samples(mut operation: Operation<'_>) {
     });
     let operation = operation
         .takes(&json!({"application/json": {"schema": body}}))
-        .answers(200, "Counted", counted())
-        .answers(202, "Taken, and counted soon: more may be refused then", counted());
+        .answers(200, "The samples were processed", counted())
+        .answers(
+            202,
+            "Accepted but not yet processed. More samples may be rejected during processing",
+            counted(),
+        );
     let error = json!({"application/json": {"schema": {"$ref": "#/components/schemas/Error"}}});
     refuse(operation, &of_metrics(503), error);
 }
@@ -119,13 +125,13 @@ fn counted() -> Value {
     json!({"application/json": {"schema": {
         "type": "object",
         "properties": {
-            "accepted": {"type": "integer", "description": "How many count"},
+            "accepted": {"type": "integer", "description": "The number of accepted points"},
             "rejected": {
                 "type": "object",
-                "description": "How many do not, by reason",
+                "description": "The number of rejected points, by reason",
                 "additionalProperties": {"type": "integer"},
             },
-            "why": {"type": "string", "description": "The same in words, with an example of each reason"},
+            "why": {"type": "string", "description": "A human-readable summary of the rejections, with an example for each reason"},
             "warning": {"type": "string"},
         },
         "required": ["accepted", "rejected"],
@@ -136,18 +142,20 @@ fn lineage(operation: Operation<'_>) {
     let body =
         json!({"application/json": {"schema": {"type": ["object", "array"], "items": {"type": "object"}}}});
     let [malformed, slow, large, ..] = of_metrics(429);
-    let foreign = (422, "The token does not speak for the source `lineage`, or the cluster has rules 1");
-    let full = (429, "Too much waits; there is no `Retry-After`, which would hold up the client's task");
+    let foreign = (422, "The token is not authorized for the source `lineage`, or the cluster runs rules 1");
+    let full =
+        (429, "The ingest queue is full. No `Retry-After` is sent, because it would block the client's task");
     let error = json!({"application/json": {"schema": {"$ref": "#/components/schemas/Error"}}});
     let (mut taken, count) = (counted(), json!({"type": "integer", "minimum": 0}));
     let fields = &mut taken["application/json"]["schema"]["properties"];
     fields["status"] = json!({"type": "string", "enum": ["success", "partial_success"]});
-    fields["lost"] = json!({"type": "string", "description": "The data sets that lost events leave unknown. A relay adds the losses of earlier requests."});
+    fields["lost"] = json!({"type": "string", "description": "The data sets whose state is unknown because events were lost. A relay also includes losses from \
+         earlier requests."});
     fields["summary"] = json!({"type": "object", "properties": {
         "received": count, "successful": count, "failed": count, "retriable": count, "non_retriable": count,
     }});
     refuse(
-        operation.takes(&body).answers(200, "Taken", taken),
+        operation.takes(&body).answers(200, "Accepted", taken),
         &[malformed, slow, large, foreign, full],
         error,
     );

@@ -61,12 +61,12 @@ fn the_document_is_what_the_routes_and_their_types_say() {
     let described = described();
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(FILE);
     if std::env::var_os("QUORATE_WRITE_REFERENCES").is_some() {
-        let text = serde_json::to_string_pretty(&described).expect("a value has a text");
-        fs::write(&path, text + "\n").expect("the folder is writable");
+        let text = serde_json::to_string_pretty(&described).expect("a JSON value can be serialized");
+        fs::write(&path, text + "\n").expect("the directory is writable");
     }
     let committed = fs::read(&path).expect("it is committed");
     let committed: Value = serde_json::from_slice(&committed).expect("it is JSON");
-    assert!(committed == described, "{FILE} is out of date: `just references` writes it anew");
+    assert!(committed == described, "{FILE} is out of date: run `just references` to regenerate it");
 }
 
 /// Builds a router with all routes of a replica.

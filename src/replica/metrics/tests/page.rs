@@ -22,8 +22,8 @@ const INTRODUCTION: &str = "\
 <!-- `just references` writes this page. -->
 # Metrics
 
-What `/metrics` serves, in the text format of OpenMetrics. [Operations](operations.md#health-and-alerts) says what to alert on. Counters begin at zero
-with each process; a replica's include what it replays from its journal.
+`/metrics` serves these metrics in the OpenMetrics text format. See [Operations](operations.md#health-and-alerts) for what to alert on. Counters
+start at zero in each process. A replica's counters include the blocks that it replays from its journal.
 ";
 
 /// The page's table rows, keyed by metric name.
@@ -55,7 +55,7 @@ fn rows(text: &str) -> Rows {
 }
 
 async fn of_a_relay() -> Rows {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory can be created");
     let replica = Replica { name: "r0".to_owned(), address: "http://127.0.0.1:1/v1/metrics".to_owned() };
     let config = RelayConfig {
         replicas: vec![replica],
@@ -63,7 +63,7 @@ async fn of_a_relay() -> Rows {
         queue_bytes: 1 << 30,
         max_age: Millis::from_secs(600),
     };
-    let relay = Relay::start(config, &HttpClient::new()).expect("the folder is ours");
+    let relay = Relay::start(config, &HttpClient::new()).expect("the directory is not in use");
     let request = Request::get("/metrics").body(Body::empty()).expect("a valid request");
     let answer = relay.routes(EntranceMetrics::default()).oneshot(request).await;
     let body = answer.expect("a router does not fail").into_body().collect().await;
@@ -93,10 +93,10 @@ async fn the_page_has_every_metric_and_nobody_names_another() {
     }
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     if std::env::var_os("QUORATE_WRITE_REFERENCES").is_some() {
-        fs::write(root.join(FILE), &page).expect("the folder is writable");
+        fs::write(root.join(FILE), &page).expect("the directory is writable");
     }
     let committed = fs::read_to_string(root.join(FILE)).expect("it is committed");
-    assert!(committed == page, "{FILE} is out of date: `just references` writes it anew");
+    assert!(committed == page, "{FILE} is out of date: run `just references` to regenerate it");
 
     let manual =
         fs::read_dir(root.join("docs")).expect("it is there").map(|page| page.expect("it is listed").path());

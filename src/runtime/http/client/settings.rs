@@ -195,11 +195,11 @@ mod tests {
     use super::{ClientSettingsError, Credentials, SecretFileError, authorities_of};
 
     fn file(text: &str, mode: u32) -> (tempfile::TempDir, PathBuf) {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let path = folder.path().join("token");
-        fs::write(&path, text).expect("the folder is writable");
+        fs::write(&path, text).expect("the directory is writable");
         for (path, mode) in [(folder.path(), 0o755), (&path, mode)] {
-            fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("it is ours");
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("the test owns the file");
         }
         (folder, path)
     }
@@ -226,8 +226,8 @@ mod tests {
         let (_folder, path) = file("common\nhttps://a:1 own\n", 0o400);
         let told = Credentials::read(&path).expect("it is right");
         let of = |address: &str| told.for_address(&address.parse().expect("an address")).cloned();
-        assert_eq!(of("https://b:1/").expect("one for all"), "Bearer common");
-        assert_eq!(of("https://a:1/").expect("its own"), "Bearer own");
+        assert_eq!(of("https://b:1/").expect("the default token applies"), "Bearer common");
+        assert_eq!(of("https://a:1/").expect("the server has a specific token"), "Bearer own");
     }
 
     #[test]
@@ -253,10 +253,10 @@ mod tests {
     #[test]
     fn a_file_without_certificates_is_no_authority() {
         let (_folder, path) = file("no certificate\n", 0o644);
-        let error = authorities_of(&path).expect_err("there is none").to_string();
+        let error = authorities_of(&path).expect_err("the file has no certificate").to_string();
         assert!(error.ends_with("holds no certificate in PEM form"), "{error}");
         let (_folder, path) = file("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n", 0o644);
-        let error = authorities_of(&path).expect_err("it is none").to_string();
+        let error = authorities_of(&path).expect_err("the certificate is invalid").to_string();
         assert!(error.contains("holds no certificate in PEM form: "), "{error}");
     }
 }

@@ -53,7 +53,8 @@ pub enum Cut {
 
 impl Cut {
     /// All termination reasons.
-    pub const ALL: [Self; Self::VARIANTS.len()] = *Self::VARIANTS.first_chunk().expect("as many");
+    pub const ALL: [Self; Self::VARIANTS.len()] =
+        *Self::VARIANTS.first_chunk().expect("the lengths are equal");
 
     /// Returns the reason as a metric label value.
     #[must_use]
@@ -117,12 +118,16 @@ impl Collector for HttpMetrics {
             let counter = ConstCounter::new(value.load(Relaxed));
             counter.encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)
         };
-        counter("http_connections_accepted", "Connections accepted, refused ones too", &counters.accepted)?;
-        counter("http_requests", "Requests with a complete head", &counters.requests)?;
+        counter(
+            "http_connections_accepted",
+            "Connections accepted, including those then rejected by a connection limit",
+            &counters.accepted,
+        )?;
+        counter("http_requests", "Requests whose headers were fully received", &counters.requests)?;
         let open = ConstGauge::new(counters.open_connections());
-        let help = "Connections held";
+        let help = "Open connections";
         open.encode(encoder.encode_descriptor("http_connections", help, None, MetricType::Gauge)?)?;
-        let help = "Connections and requests that a bound ended, by kind";
+        let help = "Connections and requests terminated by the server, by reason";
         let mut cuts = encoder.encode_descriptor("http_cut", help, None, MetricType::Counter)?;
         for cut in Cut::ALL {
             let labels = [("kind", cut.as_str())];

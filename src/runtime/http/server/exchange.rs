@@ -117,7 +117,7 @@ impl Exchange {
     fn refuse(&self, cut: Cut) -> Response {
         self.counters.cut(cut);
         let (status, why) = match cut {
-            Cut::TargetTooLong => (StatusCode::URI_TOO_LONG, "the request's target is too long"),
+            Cut::TargetTooLong => (StatusCode::URI_TOO_LONG, "the request URL is too long"),
             Cut::BodyTooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "the body is too large"),
             Cut::BodyStalled | Cut::BodyTimeout => {
                 (StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time")
@@ -132,9 +132,10 @@ impl Exchange {
             | Cut::AnswerNotTaken
             | Cut::HeadTooLarge
             | Cut::Malformed
-            | Cut::Stopped => {
-                (StatusCode::SERVICE_UNAVAILABLE, "there is no answer in time; try again later")
-            }
+            | Cut::Stopped => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                "the server timed out handling the request; try again later",
+            ),
         };
         let mut response = (status, axum::Json(serde_json::json!({"error": why}))).into_response();
         if status == StatusCode::SERVICE_UNAVAILABLE {

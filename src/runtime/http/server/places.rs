@@ -100,17 +100,21 @@ mod tests {
         let bounds = Bounds { connections: 3, connections_per_address: 2, ..Bounds::default() };
         let places = Places::new(&bounds, Arc::clone(&counters));
         let take = |address: &str| places.take(address.parse().expect("an address"));
-        let first = take("10.0.0.1").expect("it is free");
-        let _second = take("::ffff:10.0.0.1").expect("the same host's second");
+        let first = take("10.0.0.1").expect("a permit is available");
+        let _second = take("::ffff:10.0.0.1").expect("a second connection from the same host");
         assert_eq!(take("10.0.0.1").map(drop), Err(Cut::AddressFull));
         let third = take("2001:db8::1").expect("another host");
         assert_eq!(take("10.0.0.2").map(drop), Err(Cut::Full));
         assert_eq!(counters.open_connections(), 3);
         drop((first, third));
-        let _fourth = take("2001:db8::1").expect("it is free again");
-        let _fifth = take("2001:db8::2").expect("the same network's second");
+        let _fourth = take("2001:db8::1").expect("a permit is available again");
+        let _fifth = take("2001:db8::2").expect("a second connection from the same /64");
         assert_eq!(counters.open_connections(), 3);
         drop(_second);
-        assert_eq!(take("2001:db8::3").map(drop), Err(Cut::AddressFull), "the same network's third");
+        assert_eq!(
+            take("2001:db8::3").map(drop),
+            Err(Cut::AddressFull),
+            "a third connection from the same /64"
+        );
     }
 }

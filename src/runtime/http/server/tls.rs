@@ -64,7 +64,7 @@ pub enum TlsError {
         why: String,
     },
     /// The certificate has expired, so clients would reject it.
-    #[error("{}: the certificate has expired on {}", path.display(), Utc(*at))]
+    #[error("{}: the certificate expired on {}", path.display(), Utc(*at))]
     Expired {
         /// The certificate file's path.
         path: PathBuf,
@@ -113,7 +113,7 @@ impl Tls {
             match expired {
                 Some(error) if has_one.load(Relaxed) => return Err(error),
                 Some(error) => tracing::error!(
-                    target: LOG_TARGET, "{error}: clients will refuse it; put a new one in its place"
+                    target: LOG_TARGET, "{error}: clients will reject it; replace it with a valid certificate"
                 ),
                 None => {}
             }
@@ -161,7 +161,7 @@ fn read(files: &TlsFiles) -> Result<Loaded, TlsError> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
     let chain = chain.map_err(|why| malformed(path, "certificate", &why))?;
     if chain.is_empty() {
-        return Err(malformed(path, "certificate", &"there is none"));
+        return Err(malformed(path, "certificate", &"no certificate block was found"));
     }
     let path = &files.key;
     let pem = reload::read_secret(path)?;
@@ -191,23 +191,24 @@ mod tests {
     fn files(folder: &Path, name: &str) -> TlsFiles {
         let files = TlsFiles { certificate: folder.join("server.pem"), key: folder.join("server.key") };
         let ours = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/tls");
-        fs::copy(ours.join(name).with_extension("pem"), &files.certificate).expect("the folder is ours");
-        fs::copy(ours.join(name).with_extension("key"), &files.key).expect("the folder is ours");
-        fs::set_permissions(&files.key, fs::Permissions::from_mode(0o600)).expect("it is ours");
+        fs::copy(ours.join(name).with_extension("pem"), &files.certificate)
+            .expect("the directory is writable");
+        fs::copy(ours.join(name).with_extension("key"), &files.key).expect("the directory is writable");
+        fs::set_permissions(&files.key, fs::Permissions::from_mode(0o600)).expect("the test owns the file");
         files
     }
 
     #[tokio::test]
     async fn a_certificate_tells_when_it_expires_and_an_expired_one_is_taken_only_for_want_of_another() {
-        let folder = tempfile::tempdir().expect("a folder for the test");
-        let expires = read(&files(folder.path(), "local")).expect("the files are right").expires;
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let expires = read(&files(folder.path(), "local")).expect("the files are valid").expires;
         assert!(expires.is_some_and(|expires| expires > wall_clock()), "{expires:?}");
         let expired = files(folder.path(), "expired");
-        let tls = Tls::start(expired).expect("there is no other");
+        let tls = Tls::start(expired).expect("an expired certificate is accepted at startup");
         assert_eq!(tls.expires(), Some(UnixMillis::new(1_704_067_199_000)), "2023-12-31 23:59:59 UTC");
         files(folder.path(), "local");
         let mut newest = tls.newest.clone();
-        newest.changed().await.expect("it is followed");
+        newest.changed().await.expect("the files are being watched");
         assert_eq!(tls.expires(), expires);
         files(folder.path(), "expired");
         // The reload error is only logged. After two more polls, the last valid certificate is still in use.

@@ -87,12 +87,12 @@ async fn one_trace_holds_the_cycle_of_all_processes_without_an_orphan() {
     for span in &spans {
         traces.entry(span.1.trace_id.clone()).or_default().push(span);
     }
-    assert_eq!(traces.len(), 2, "one trace a cycle");
+    assert_eq!(traces.len(), 2, "one trace per cycle");
     let of_the_cycle = &traces[trace_id(cluster, cycle).to_bytes().as_slice()];
     let instances: BTreeSet<_> = of_the_cycle.iter().map(|(instance, _)| instance.as_str()).collect();
     assert_eq!(instances.len(), 4, "all processes share the trace");
     let ids: BTreeSet<_> = of_the_cycle.iter().map(|(_, span)| span.span_id.clone()).collect();
-    assert_eq!(ids.len(), 4 * 5, "no span takes another's place");
+    assert_eq!(ids.len(), 4 * 5, "all span IDs are unique");
     for (instance, span) in of_the_cycle {
         let is_top = ["cycle", "receipt"].contains(&span.name.as_str());
         assert_eq!(span.parent_span_id.is_empty(), is_top, "{instance} {}", span.name);

@@ -77,7 +77,7 @@ impl Epochs {
         for again in started.redelivered {
             let (height, block) = (again.committed.block.height().number(), again.committed.block.id());
             if self.applied.get(&height).is_none_or(|(known, _)| *known != block) {
-                return Err(format!("{who} has another block at height {height} after a restart"));
+                return Err(format!("member {who} has a different block at height {height} after a restart"));
             }
         }
         for peer in members_of(&root).into_iter().filter(|peer| *peer != who) {
@@ -91,7 +91,8 @@ impl Epochs {
     fn connect(&mut self, epoch: u64, at: u8, peer: u8) -> Result<(), String> {
         let root = self.truth.of(Epoch::new(epoch)).cloned();
         let place = root.and_then(|root| root.committee().place_of(public(peer)));
-        let (place, now_ms) = (place.ok_or("a stranger connects")?, self.now_ms);
+        let (place, now_ms) =
+            (place.ok_or("a connection came from a replica outside the committee")?, self.now_ms);
         if self.is_traitor(at) {
             let part = self.traitor.as_mut().and_then(|traitor| traitor.part(epoch));
             part.into_iter().for_each(|part| part.connected(now_ms, place));
@@ -106,8 +107,13 @@ impl Epochs {
     }
 
     fn arrive(&mut self, epoch: u64, from: u8, to: u8, words: Words) -> Result<(), String> {
-        let root = self.truth.of(Epoch::new(epoch)).cloned().ok_or("it is of no epoch")?;
-        let place = |who: u8| root.committee().place_of(public(who)).ok_or("a stranger speaks");
+        let root =
+            self.truth.of(Epoch::new(epoch)).cloned().ok_or("a message belongs to an unknown epoch")?;
+        let place = |who: u8| {
+            root.committee()
+                .place_of(public(who))
+                .ok_or("a message's sender or recipient is not in the committee")
+        };
         let (places, now_ms) = ((place(from)?, place(to)?), self.now_ms);
         if self.is_traitor(to) {
             let letter = Letter { from: places.0, to: places.1, words, mark: None };
@@ -125,7 +131,11 @@ impl Epochs {
         }
         let Some(Words::Consensus(message)) = self.codec.pass(&words) else {
             let is_honest = !self.is_traitor(from) && matches!(words, Words::Consensus(_));
-            return if is_honest { Err("words do not survive their encoding".to_owned()) } else { Ok(()) };
+            return if is_honest {
+                Err("an honest replica's message could not be decoded after encoding".to_owned())
+            } else {
+                Ok(())
+            };
         };
         let is_traitor = self.is_traitor(from);
         let Some(node) = self.node(to) else { return Ok(()) };
@@ -171,7 +181,11 @@ impl Epochs {
         while let Some(listener) = self.members.get(&to).filter(|listener| listener.epoch() < knows)
             && (!is_news || listener.chain.role(public(to)) == Role::Outsider)
         {
-            let ending = self.endings.get(&listener.epoch()).cloned().ok_or("nobody knows how it ended")?;
+            let ending = self
+                .endings
+                .get(&listener.epoch())
+                .cloned()
+                .ok_or("no ending is recorded for the member's epoch")?;
             if !self.learn(to, &ending, false)? {
                 break;
             }
@@ -265,15 +279,16 @@ impl Epochs {
             let Some(effect) = node.step(now_ms)? else { break };
             match effect {
                 Effect::Sent { to, words } => {
-                    let to = member_at(&root, to).ok_or("it speaks to nobody")?;
+                    let to = member_at(&root, to)
+                        .ok_or("a message is addressed to an index outside the committee")?;
                     self.send(epoch, who, to, words);
                 }
                 Effect::Committed(committed) => {
                     let (height, block) = (committed.block.height().number(), committed.block.id());
-                    let state = node.state().ok_or("a replica that is down applies a block")?;
+                    let state = node.state().ok_or("a replica applied a block while it was down")?;
                     let first = *self.applied.entry(height).or_insert((block, state));
                     if first != (block, state) {
-                        return Err(format!("{who} applies another block at height {height}"));
+                        return Err(format!("member {who} applied a conflicting block at height {height}"));
                     }
                     for command in committed.block.payload().commands() {
                         if let Ok(number) = <[u8; 8]>::try_from(command.body()) {
@@ -285,7 +300,7 @@ impl Epochs {
                     self.told.transfers += 1;
                     let height = begun.checkpoint.height().number();
                     if !self.is_state_at(height, begun.application.digest()) {
-                        return Err(format!("{who} begins with another state at height {height}"));
+                        return Err(format!("member {who} installed the wrong state at height {height}"));
                     }
                 }
                 Effect::Crashed(_) => {
@@ -306,11 +321,13 @@ impl Epochs {
                 Effect::Witnessed(evidence) => {
                     let offender = member_at(&root, evidence.offender());
                     if offender.is_none_or(|offender| !self.is_traitor(offender)) {
-                        return Err(format!("{who} accuses {offender:?}, who keeps the rules"));
+                        return Err(format!(
+                            "member {who} produced evidence against honest member {offender:?}"
+                        ));
                     }
                 }
                 Effect::Diverged(_) | Effect::Alarm(_) => {
-                    return Err(format!("{who} raises an alarm: {effect:?}"));
+                    return Err(format!("member {who} raised an alarm: {effect:?}"));
                 }
                 Effect::Inside
                 | Effect::Folded(_)
@@ -355,11 +372,15 @@ impl Epochs {
         if let (Some(closed), Some(core)) = (member.closed, node.core())
             && core.signed_view() > closed
         {
-            return Err(format!("{who} signs in view {} of an epoch that it has closed", core.signed_view()));
+            return Err(format!(
+                "member {who} signed in view {} of an epoch that it had closed",
+                core.signed_view()
+            ));
         }
         let wake_ms = node.next_wake_ms();
         if let Some(base) = node.end() {
-            let ending = Ending::of(&base).ok_or("an epoch ended in a state that does not say so")?;
+            let ending =
+                Ending::of(&base).ok_or("an epoch ended, but its final state does not record the ending")?;
             self.learn(who, &ending, false)?;
             return self.enter(who, Some(base.snapshot));
         }

@@ -59,7 +59,7 @@ impl Epochs {
             let ending = borsh::to_vec(&Ending::Lost { next }).expect("writing to memory does not fail");
             if !matches!(member.chain.follow(&ending, progress), Err(EndingError::WouldRollBack { .. })) {
                 return Err(format!(
-                    "{who} is rolled back to height {height} by a recovery root that was not needed"
+                    "member {who} was rolled back to height {height} by an unnecessary recovery root"
                 ));
             }
             self.told.refused_recoveries += 1;

@@ -86,7 +86,7 @@ impl Epochs {
             return Ok(());
         }
         let Some(member) = self.members.get_mut(&who) else { return Ok(()) };
-        let node = member.node.as_mut().ok_or("it takes part")?;
+        let node = member.node.as_mut().ok_or("the closing member has no node in this epoch")?;
         let (closing, state) = node.close()?;
         member.closed = node.core().map(quorate_consensus::Core::signed_view);
         node.crash(Crash::Power);
@@ -102,22 +102,27 @@ impl Epochs {
             closing
                 .clone()
                 .verify(before.committee())
-                .map_err(|error| format!("a closing is refused: {error}"))?;
+                .map_err(|error| format!("a closing statement failed verification: {error}"))?;
         }
         let newest = closings.into_iter().max_by_key(|(closing, _)| closing.vote.checkpoint.height);
-        let (closing, state) = newest.ok_or("nobody has closed the epoch")?;
+        let (closing, state) = newest.ok_or("no member closed the epoch")?;
         let checkpoint = closing.vote.checkpoint;
         let (height, id) = (checkpoint.height, checkpoint.state);
-        let applied = self.applied.get(&height.number()).ok_or("it was never applied")?.1;
+        let applied = self
+            .applied
+            .get(&height.number())
+            .ok_or("the height of the closing statement was never applied")?
+            .1;
         let left = members_of(&before).into_iter().filter(|who| !self.loss.lost.contains(who));
         let members: Vec<u8> = left.clone().chain(NEW).collect();
         let recovery = Recovery { height, state: id.root(), chunks: id.chunks(), bytes: id.bytes() };
         let next = roots::next(&before, &members, UnixMillis::new(u64::MAX), Some(recovery));
         let next = VerifiedRoot::following(before.before(), &next).map_err(|error| error.to_string())?;
-        let begins = next.committee().origin().ok_or("it begins with a state")?.begins_at();
+        let begins = next.committee().origin().ok_or("the recovery epoch has no initial state")?.begins_at();
         self.loss.begins = Some((begins.number(), applied));
         let ending = Ending::lost(&next);
-        let holder = member_at(&before, closing.vote.voter).ok_or("a stranger has closed it")?;
+        let holder = member_at(&before, closing.vote.voter)
+            .ok_or("a closing statement was signed by a replica outside the committee")?;
         for who in left.collect::<Vec<_>>() {
             self.learn(who, &ending, false)?;
             self.enter(who, (who == holder).then(|| state.clone()))?;

@@ -57,7 +57,7 @@ pub(super) fn first(members: &[u8]) -> VerifiedRoot {
         recovery: None,
         standby: false,
     };
-    VerifiedRoot::first(&signed(&root)).expect("its owner has signed it")
+    VerifiedRoot::first(&signed(&root)).expect("the owner signed the root")
 }
 
 /// Builds the signed envelope of the next root with the given members. Competing roots for one epoch differ
@@ -85,7 +85,7 @@ pub(super) fn next(
 
 /// Returns an epoch's consensus protocol. Consecutive epochs use different protocols.
 fn protocol_of(epoch: Epoch) -> Protocol {
-    let epoch = usize::try_from(epoch.number()).expect("there are a few");
+    let epoch = usize::try_from(epoch.number()).expect("the epoch number is small");
     Protocol::ALL[(epoch + 1) % Protocol::ALL.len()]
 }
 

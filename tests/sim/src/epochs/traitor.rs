@@ -81,7 +81,7 @@ impl Traitor {
         let ends = UnixMillis::new(u64::MAX - 7);
         let next = |members: &[u8]| roots::next(before, members, ends, None);
         let alone = next(&[self.who]);
-        let signed = VerifiedRoot::following(before.before(), &alone).expect("its owner has signed it");
+        let signed = VerifiedRoot::following(before.before(), &alone).expect("the owner signed the root");
         let heard = self.heard.get(&epoch.number());
         match (chance.index(4), heard) {
             // A root that the owners signed but that was never ordered.

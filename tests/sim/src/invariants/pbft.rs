@@ -64,7 +64,7 @@ impl Invariants {
                 let prepared =
                     self.is_said_by_a_quorum(|said| said.pbft.prepares.get(&slot) == Some(&vote.block));
                 self.claim(prepared, || {
-                    format!("{replica} commits to {slot:?}, which no quorum has prepared")
+                    format!("{replica} sent a commit vote for {slot:?}, which no quorum has prepared")
                 });
                 self.invariant_one_durable_vote_a_slot(
                     replica,
@@ -99,11 +99,11 @@ impl Invariants {
         let Vote { view, height, block, .. } = prepare;
         let asked = |said: &Said| said.pbft.changes.contains_key(view);
         let begun = *view == View::new(1) || self.is_said_by_a_quorum(asked);
-        self.claim(begun, || format!("{replica} votes in view {view}, for which no quorum asked"));
+        self.claim(begun, || format!("{replica} voted in view {view}, which no quorum requested"));
         let decided =
             self.completed_at.get(height).filter(|(in_view, _)| in_view < view).map(|(_, block)| *block);
         self.claim(decided.is_none_or(|decided| decided == *block), || {
-            format!("{replica} votes for another block at height {height} than the one that is decided")
+            format!("{replica} voted for a block that conflicts with the decided block at height {height}")
         });
     }
 
@@ -124,7 +124,7 @@ impl Invariants {
         self.claim(before.is_none_or(|before| before == vote.block), || {
             format!("{replica} signed two {kind}s for {slot:?}")
         });
-        self.claim(vote.voter == replica, || format!("{replica} sent a {kind} that is not its own"));
+        self.claim(vote.voter == replica, || format!("{replica} sent another replica's {kind}"));
         if before.is_some() {
             return;
         }
@@ -132,13 +132,15 @@ impl Invariants {
             format!("{replica} signed a {kind} for {slot:?} after {newest:?}")
         });
         self.claim(left.is_none_or(|left| left <= vote.view), || {
-            format!("{replica} signed a {kind} for {slot:?} after it had asked for view {left:?}")
+            format!("{replica} signed a {kind} for {slot:?} after it had sent a view change to view {left:?}")
         });
         let block = self.blocks.get(&vote.block).cloned();
-        self.claim(block.is_some(), || format!("{replica} signed a {kind} for a block that nobody sent"));
+        self.claim(block.is_some(), || {
+            format!("{replica} signed a {kind} for a block that was never proposed")
+        });
         let durable = disk.holds_durably(vote.signature.as_bytes())
             && block.is_none_or(|block| holds_payload(disk, &block));
-        self.claim(durable, || format!("{replica}'s {kind} for {slot:?} left before it was durable"));
+        self.claim(durable, || format!("{replica}'s {kind} for {slot:?} was sent before it was durable"));
     }
 
     /// Checks a view change. For each undecided height at which the replica sent a commit vote, it must
@@ -163,13 +165,16 @@ impl Invariants {
         self.claim(before.is_none_or(|before| before == digest), || {
             format!("{replica} signed two view changes to view {view}")
         });
-        self.claim(*sender == replica, || format!("{replica} sent a view change that is not its own"));
+        self.claim(*sender == replica, || format!("{replica} sent another replica's view change"));
         self.claim(hidden.is_none(), || {
-            format!("{replica} committed to {hidden:?} and hides it in its view change to view {view}")
+            format!(
+                "{replica} sent a commit vote for {hidden:?} but omitted it from its view change to view \
+                 {view}"
+            )
         });
         if before.is_none() {
             self.claim(disk.holds_durably(signature.as_bytes()), || {
-                format!("{replica}'s view change to view {view} left before it was durable")
+                format!("{replica}'s view change to view {view} was sent before it was durable")
             });
         }
     }

@@ -87,7 +87,7 @@ impl Invariants {
         self.claim(before.is_none_or(|before| before == vote.checkpoint), || {
             format!("{replica} signed two checkpoints for height {height}")
         });
-        self.claim(vote.voter == replica, || format!("{replica} sent a checkpoint that is not its own"));
+        self.claim(vote.voter == replica, || format!("{replica} sent another replica's checkpoint vote"));
         if before.is_some() {
             return;
         }
@@ -97,11 +97,12 @@ impl Invariants {
         let decided = self.decided.get(&height.number()).map(|decided| decided.block);
         self.claim(decided == Some(vote.checkpoint.block), || {
             format!(
-                "{replica} signed a checkpoint for height {height} and a block that nobody committed there"
+                "{replica} signed a checkpoint for height {height} whose block was not committed at \
+                 that height"
             )
         });
         self.claim(disk.holds_durably(vote.signature.as_bytes()), || {
-            format!("{replica}'s checkpoint for height {height} left before it was durable")
+            format!("{replica}'s checkpoint for height {height} was sent before it was durable")
         });
     }
 
@@ -116,11 +117,11 @@ impl Invariants {
         self.claim(before.is_none_or(|before| before == *digest), || {
             format!("{replica} endorsed two digests for {subject:?}")
         });
-        self.claim(*signer == replica, || format!("{replica} sent an endorsement that is not its own"));
+        self.claim(*signer == replica, || format!("{replica} sent another replica's endorsement"));
         if before.is_none() {
             let durable = borsh::to_vec(&(subject, digest)).is_ok_and(|seal| disk.holds_durably(&seal));
             self.claim(durable, || {
-                format!("{replica}'s endorsement of {subject:?} left before it was durable")
+                format!("{replica}'s endorsement of {subject:?} was sent before it was durable")
             });
         }
     }
@@ -147,7 +148,7 @@ impl Invariants {
         });
         if before.is_none() {
             self.claim(disk.holds_durably(command.head()), || {
-                format!("{replica}'s report on window {window} left before it was durable")
+                format!("{replica}'s report on window {window} was sent before it was durable")
             });
         }
     }
@@ -165,11 +166,11 @@ impl Invariants {
         self.claim(before.is_none_or(|before| before == block.id()), || {
             format!("{replica} signed two proposals for view {}", block.view())
         });
-        self.claim(block.proposer() == replica, || format!("{replica} sent a proposal that is not its own"));
+        self.claim(block.proposer() == replica, || format!("{replica} sent another replica's proposal"));
         if before.is_none() {
             let durable = disk.holds_durably(proposal.signature.as_bytes()) && holds_payload(disk, block);
             self.claim(durable, || {
-                format!("{replica}'s proposal for view {} left before it was durable", block.view())
+                format!("{replica}'s proposal for view {} was sent before it was durable", block.view())
             });
         }
     }
@@ -184,19 +185,19 @@ impl Invariants {
         self.claim(before.is_none_or(|before| before == statement), || {
             format!("{replica} signed two votes for view {view}")
         });
-        self.claim(vote.voter == replica, || format!("{replica} sent a vote that is not its own"));
+        self.claim(vote.voter == replica, || format!("{replica} sent another replica's vote"));
         if before.is_some() {
             return;
         }
         self.claim(newest_timeout.is_none_or(|newest| newest < view), || {
-            format!("{replica} voted in view {view} after it had given that or a later view up")
+            format!("{replica} voted in view {view} after it had timed out that view or a later one")
         });
         self.claim(newest_vote == Some(view), || {
             format!("{replica} voted in view {view} after it had voted in a later one")
         });
         let block = self.blocks.get(&vote.block).cloned();
         self.claim(block.is_some(), || {
-            format!("{replica} voted in view {view} for a block that nobody sent")
+            format!("{replica} voted in view {view} for a block that was never proposed")
         });
         if let Some(block) = &block {
             if self.is_said_by_a_quorum(|said| said.votes.get(&view) == Some(&statement)) {
@@ -209,7 +210,7 @@ impl Invariants {
         }
         let durable = disk.holds_durably(vote.signature.as_bytes())
             && block.is_none_or(|block| holds_payload(disk, &block));
-        self.claim(durable, || format!("{replica}'s vote in view {view} left before it was durable"));
+        self.claim(durable, || format!("{replica}'s vote in view {view} was sent before it was durable"));
     }
 
     /// Marks the blocks that become committable now that a quorum has voted for `block` (an independent
@@ -243,7 +244,8 @@ impl Invariants {
         said.lock = lock.max(locks);
         self.claim(justified >= lock, || {
             format!(
-                "{replica} voted for a block that is justified in view {justified}, and is locked at {lock}"
+                "{replica} voted for a block whose parent certificate is from view {justified}, \
+                 although it is locked at view {lock}"
             )
         });
     }
@@ -263,8 +265,8 @@ impl Invariants {
         let enters = justify.view == before || self.is_said_by_a_quorum(gave_up);
         self.claim(enters, || {
             format!(
-                "{replica} voted in view {view} on a certificate of view {}, and no quorum gave the view before up \
-                 knowing no later one",
+                "{replica} voted in view {view} on a certificate from view {}, but no quorum timed out \
+                 the previous view without reporting a later certificate",
                 justify.view
             )
         });
@@ -282,7 +284,8 @@ impl Invariants {
         };
         self.claim(is_certified, || {
             format!(
-                "{replica} goes by a certificate of view {view} for height {height}, which no quorum gave"
+                "{replica} used a certificate from view {view} for height {height} that no quorum \
+                 voted for"
             )
         });
     }
@@ -304,10 +307,10 @@ impl Invariants {
         self.claim(before.is_none_or(|before| before == high_qc_view), || {
             format!("{replica} signed two timeouts for view {view}")
         });
-        self.claim(timeout.sender == replica, || format!("{replica} sent a timeout that is not its own"));
+        self.claim(timeout.sender == replica, || format!("{replica} sent another replica's timeout"));
         if before.is_none() {
             self.claim(disk.holds_durably(timeout.signature.as_bytes()), || {
-                format!("{replica}'s timeout for view {view} left before it was durable")
+                format!("{replica}'s timeout for view {view} was sent before it was durable")
             });
             self.invariant_certified(replica, &timeout.high_qc);
         }

@@ -95,7 +95,9 @@ impl Local {
     /// output.
     pub(super) fn lock(&self) -> View {
         let print = format!("{:?}", self.core);
-        let (_, after) = print.split_once(", lock: ").expect("a core of HotStuff has a lock");
+        let (_, after) = print
+            .split_once("the Debug output of a HotStuff core has a `lock` field ")
+            .expect("a core of HotStuff has a lock");
         let number =
             after.split(|letter: char| !letter.is_ascii_digit()).find_map(|digits| digits.parse().ok());
         View::new(number.expect("a view is a number"))
@@ -226,11 +228,11 @@ impl Automaton {
                 let _refused = next.core.handle(now, input).is_err();
             }
             Event::Timer => {
-                next.core.handle(now, Input::Timer).expect("a timer is not bad input");
+                next.core.handle(now, Input::Timer).expect("the core accepts a timer event");
             }
             Event::Reaches(peer) => {
                 let input = Input::PeerConnected(replica(peer));
-                next.core.handle(now, input).expect("a link is not bad input");
+                next.core.handle(now, input).expect("the core accepts a new connection");
             }
             Event::Restart => self.restart(next, now),
             Event::Forget => {
@@ -244,11 +246,11 @@ impl Automaton {
         let mut recovery = Recovery::new(self.config(local.place));
         local.committed.clear();
         for record in &local.journal {
-            let committed = recovery.record(record.clone()).expect("an own journal is consistent");
+            let committed = recovery.record(record.clone()).expect("the replica's journal is consistent");
             local.committed.extend(committed.map(|committed| committed.block.id()));
         }
         local.core = recovery.finish();
-        local.core.handle(now, Input::Timer).expect("a timer is not bad input");
+        local.core.handle(now, Input::Timer).expect("the core accepts a timer event");
         local.restarts += 1;
     }
 
@@ -266,7 +268,7 @@ impl Automaton {
             let command = Command::new(local.commands.to_le_bytes().to_vec(), vec![local.client]);
             local.commands += 1;
             let submit = Input::Submit(command.expect("it is small"));
-            local.core.handle(now, submit).expect("nothing else waits");
+            local.core.handle(now, submit).expect("the command queue is empty");
         }
         if local.core.fetching().is_none() {
             local.asked = None;
@@ -302,13 +304,15 @@ impl Automaton {
             | Output::ServeChunks { .. }
             | Output::Stable { .. }
             | Output::Diverged { .. }
-            | Output::Install { .. } => panic!("so few blocks are all in memory, and no checkpoint is made"),
+            | Output::Install { .. } => {
+                panic!("unexpected output: models keep all blocks in memory and create no checkpoints")
+            }
         }
     }
 
     fn number(&mut self, local: Local) -> State {
         let print = self.print(&local);
-        let next = State::try_from(self.locals.len()).expect("far fewer states fit into memory");
+        let next = State::try_from(self.locals.len()).expect("the number of states fits in a u32");
         let state = *self.by_print.entry(print).or_insert(next);
         if state == next {
             self.locals.push(local);
@@ -329,7 +333,7 @@ impl Automaton {
         if local.restarts < self.restarts {
             let mut recovery = Recovery::new(self.config(local.place));
             for record in &local.journal {
-                recovery.record(record.clone()).expect("an own journal is consistent");
+                recovery.record(record.clone()).expect("the replica's journal is consistent");
             }
             text.push_str(&format!("{:?}", recovery.finish()));
         }
@@ -348,7 +352,7 @@ impl Automaton {
             self.know(block);
         }
         let bytes = borsh::to_vec(&message).expect("writing to memory does not fail");
-        let next = u32::try_from(self.messages.len()).expect("far fewer messages fit into memory");
+        let next = u32::try_from(self.messages.len()).expect("the number of messages fits in a u32");
         let number = *self.by_bytes.entry(Digest::of(&bytes)).or_insert(next);
         if number == next {
             self.messages.push(message);
@@ -437,7 +441,8 @@ impl Automaton {
 
 /// Removes the block size limit from a core's `Debug` output.
 fn without_room(print: &str) -> String {
-    let (before, after) = print.split_once(", room: ").expect("a core has room for commands");
+    let (before, after) =
+        print.split_once(", room: ").expect("the core's Debug output includes its block size limit");
     let after = after.trim_start_matches(|letter: char| letter.is_ascii_digit());
     format!("{before}{after}")
 }

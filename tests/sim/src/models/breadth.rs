@@ -349,7 +349,7 @@ impl Search {
             let certificates = Certificates { high_qc: tc.high_qc.clone(), high_tc: Some(tc.clone()) };
             print.push((0, self.automaton.message(Message::Certificates(certificates))));
         }
-        let next = u32::try_from(self.pasts.len()).expect("far fewer fit into memory");
+        let next = u32::try_from(self.pasts.len()).expect("the number of entries fits in a u32");
         let number = *self.past_numbers.entry(print).or_insert(next);
         if number == next {
             self.pasts.push(past);
@@ -476,8 +476,7 @@ impl Search {
                     if known.0 != vote.block {
                         Some(format!("{at} signed two votes in view {}", vote.view))
                     } else {
-                        (new && late)
-                            .then(|| format!("{at} voted in view {} after it gave that up", vote.view))
+                        (new && late).then(|| format!("{at} voted in view {} after timing it out", vote.view))
                     }
                 }
                 Statement::Timeout(timeout) if timeout.view >= view => {
@@ -495,7 +494,7 @@ impl Search {
             };
             first_broken = first_broken.or(broken);
         }
-        let next = u32::try_from(self.said.len()).expect("far fewer fit into memory");
+        let next = u32::try_from(self.said.len()).expect("the number of entries fits in a u32");
         let number = *self.said_numbers.entry(said.clone()).or_insert(next);
         if number == next {
             self.said.push(said);
@@ -529,7 +528,7 @@ impl Search {
         let (view, tip) = heard.committed?;
         self.explored.with_commits += 1;
         certified.iter().find(|qc| qc.view > view && !self.automaton.descends(qc.block, tip)).map(|qc| {
-            format!("a block is certified in view {} beside the one that view {view} committed", qc.view)
+            format!("a block certified in view {} conflicts with the block committed in view {view}", qc.view)
         })
     }
 
@@ -537,14 +536,14 @@ impl Search {
     fn invariants_of_one(&self, at: u8, state: State, heard: &Heard) -> Option<String> {
         let local = self.automaton.local(state);
         if local.core.forgotten().is_some() && self.bound.forgets != Some(at) {
-            return Some(format!("{at} takes its own journal for lost"));
+            return Some(format!("{at} wrongly concluded that it lost its journal"));
         }
         let may_commit = |block| heard.committed.is_some_and(|(_, tip)| self.automaton.descends(tip, block));
         local
             .committed
             .iter()
             .find(|block| !may_commit(**block))
-            .map(|block| format!("{at} commits {block:?}, which too few consecutive views certify"))
+            .map(|block| format!("{at} committed {block:?} without certificates in enough consecutive views"))
     }
 
     fn way_to(&self, number: usize) -> Vec<String> {
@@ -559,12 +558,12 @@ impl Search {
             way.push(match event {
                 Event::Hears { message, .. } => {
                     let words = Words::Consensus(self.automaton.said(message).clone());
-                    format!("{who} hears {}", describe(&words))
+                    format!("{who} receives {}", describe(&words))
                 }
-                Event::Reaches(peer) => format!("{who} reaches {peer}"),
+                Event::Reaches(peer) => format!("{who} connects to {peer}"),
                 Event::Timer => format!("{who} times out"),
-                Event::Restart => format!("{who} starts again"),
-                Event::Forget => format!("{who} starts again without its journal"),
+                Event::Restart => format!("{who} restarts"),
+                Event::Forget => format!("{who} restarts without its journal"),
             });
             at = before;
         }

@@ -203,18 +203,19 @@ impl<'a> Search<'a> {
             let is_bound =
                 heard.decided.contains(one) && (other.view > one.view || heard.decided.contains(other));
             if is_bound && !descends(one.block, other.block) && !descends(other.block, one.block) {
-                return Err(format!("{other:?} is prepared beside {one:?}, which is decided"));
+                return Err(format!("{other:?} is prepared but conflicts with {one:?}, which is decided"));
             }
         }
         let unprepared = heard.ballots(Phase::Commit).find(|ballot| !heard.prepared.contains(ballot));
-        unprepared
-            .map_or(Ok(()), |ballot| Err(format!("a replica commits to {ballot:?}, which is not prepared")))
+        unprepared.map_or(Ok(()), |ballot| {
+            Err(format!("a replica sent a commit vote for {ballot:?}, which is not prepared"))
+        })
     }
 
     fn check_replica(&self, at: u8, state: State, heard: &Heard<'_>) -> Result<(), String> {
         let local = self.automaton.local(state);
         if local.core.forgotten().is_some() && self.bound.forgets != Some(at) {
-            return Err(format!("{at} takes its own journal for lost"));
+            return Err(format!("{at} wrongly concluded that it lost its journal"));
         }
         let undecided =
             local.committed.iter().find(|block| heard.decided.iter().all(|it| it.block != **block));

@@ -208,7 +208,7 @@ impl Enumeration {
     /// Returns one state per partition of the next stage, or none if this state was already visited.
     fn choices(&mut self, mut world: World) -> Vec<World> {
         let locks: Vec<_> = self.honest(&world).map(|local| local.core.high_qc().get()).collect();
-        let highest = locks.iter().max_by_key(|qc| qc.view).expect("some are honest");
+        let highest = locks.iter().max_by_key(|qc| qc.view).expect("at least one replica is honest");
         let beside = locks.iter().find(|qc| !self.automaton.descends(highest.block, qc.block));
         let beside = beside.map(|qc| qc.block);
         self.enumerated.with_forks += u64::from(beside.is_some());
@@ -317,12 +317,12 @@ impl Enumeration {
 
     /// Returns whether a block belongs to a scripted stage.
     fn is_scripted(&self, block: BlockId) -> bool {
-        let block = self.automaton.block(block).expect("whoever commits a block has it");
+        let block = self.automaton.block(block).expect("a committed block is stored in the automaton");
         stage(self.automaton.slot(block.view(), block.height())) <= u64::from(self.bound.stages)
     }
 
     fn end(&mut self, world: &World) {
-        let honest = self.honest(world).next().expect("some are honest");
+        let honest = self.honest(world).next().expect("at least one replica is honest");
         let early = honest.committed.first().is_some_and(|block| self.is_scripted(*block));
         let gave_way = world.forked.is_some_and(|block| !honest.committed.contains(&block));
         self.enumerated.ends += 1;
@@ -340,7 +340,7 @@ impl Enumeration {
                 return Some("two honest replicas committed different blocks at one height".to_owned());
             }
             let lost = local.core.forgotten().is_some();
-            lost.then(|| "an honest replica takes its own journal for lost".to_owned())
+            lost.then(|| "an honest replica wrongly concluded that it lost its journal".to_owned())
         })
     }
 

@@ -206,7 +206,8 @@ impl Scenario {
         }
         let sound: Vec<_> = everybody.iter().copied().filter(|replica| self.is_sound(*replica)).collect();
         let replica = sound[stream.index(sound.len())];
-        let by_ms = i64::try_from(stream.between(3_000, 3_600_000)).expect("an hour");
+        let by_ms =
+            i64::try_from(stream.between(3_000, 3_600_000)).expect("an hour in milliseconds fits in an i64");
         let skew_ms = if stream.chance(500) { by_ms } else { -by_ms };
         vec![(length.moment(&mut stream), Fault::SetClock { replica, skew_ms })]
     }
@@ -238,7 +239,7 @@ impl Scenario {
             for _ in 0..stream.between(1, most) {
                 let at = honest[stream.index(honest.len())];
                 let bytes = if stream.chance(50) { 4_000 } else { stream.below(3) * 20 };
-                let body = vec![7; usize::try_from(bytes).expect("it is small")];
+                let body = vec![7; usize::try_from(bytes).expect("the size fits in a usize")];
                 submissions.push(Submission { at_ms, at, body });
                 at_ms += stream.below(150);
             }
@@ -387,6 +388,6 @@ fn clock(stream: &mut Stream) -> Clock {
     Clock {
         offset_ms: stream.below(1_000_000),
         rate_per_mille: stream.between(950, 1_050),
-        skew_ms: i64::try_from(stream.below(300)).expect("it is small"),
+        skew_ms: i64::try_from(stream.below(300)).expect("the skew fits in an i64"),
     }
 }

@@ -132,7 +132,7 @@ impl Agent {
         }
         if self.roots.of(head.document().epoch).is_none() {
             let root = replica.roots.newest().envelope().to_json();
-            self.roots.follow(&root).expect("the owner has signed it");
+            self.roots.follow(&root).expect("the owner signed the root");
             self.workers.iter_mut().for_each(|worker| worker.trust(&self.roots));
         }
         verify_head(&self.roots, &head.envelope().to_json()).ok()

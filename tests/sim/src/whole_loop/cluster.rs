@@ -128,8 +128,10 @@ impl Cluster {
         if due == 0 {
             return false;
         }
-        let commands =
-            self.pending.drain(..due).map(|(_, it)| Command::new(it.head, it.body).expect("it is small"));
+        let commands = self
+            .pending
+            .drain(..due)
+            .map(|(_, it)| Command::new(it.head, it.body).expect("the command is within the size limit"));
         let view = View::new(self.tip.view.number() + 1);
         let block =
             Block::new(view, ReplicaIndex::new(0), self.tip.clone(), Payload::new(commands.collect()));

@@ -91,7 +91,7 @@ impl Containment {
     ) {
         let setbacks = scenario.fleet_of(watch).filter(|dag| self.0[*dag].is_setback).count();
         let objections = [
-            (is_repeated, "for failures that were already answered"),
+            (is_repeated, "for failures that were already handled"),
             (self.0[watch].undone >= MAX_UNDONE, "although something keeps resetting it"),
             (setbacks == DAGS, "although its template's plans were undone or harmful on every target"),
         ];
@@ -209,13 +209,13 @@ impl Containment {
         let is_manual_pause = target.changed_by_hand.is_some() || self.0[change.watch].applied.is_none();
         let step = change.before.amount().zip(target.state.amount()).map(|(from, to)| from.abs_diff(to));
         let objections = [
-            (step > Some(watch.setup.max_step), "by more than its largest step"),
+            (step > Some(watch.setup.max_step), "by more than its max_step"),
             // A run is shorter than an hour.
             (self.0[change.watch].changes >= watch.setup.plans_per_hour, "beyond its hourly budget"),
             (resumes && watch.kind == PolicyKind::Failures, "and so ended a protective pause"),
             (
                 resumes && is_manual_pause && watch.setup.resume == Some(Change::Resume),
-                "and so undid a person's pause",
+                "and so undid a manual pause",
             ),
             (
                 self.0[change.watch].applied.is_some_and(|(_, at)| is_within(at, COOLDOWN)),

@@ -215,7 +215,8 @@ impl Instrument {
                 *sum += latency;
                 counts[BOUNDS.partition_point(|bound| u64::from(*bound) < *latency)] += 1;
             }
-            let exact = Buckets::of_explicit_bounds(&BOUNDS.map(f64::from), counts).expect("the bounds rise");
+            let exact = Buckets::of_explicit_bounds(&BOUNDS.map(f64::from), counts)
+                .expect("the bounds are increasing");
             (kind, buckets) = (MetricKind::Histogram, Some(Arc::new(exact)));
         }
         let amount = Amount { value: Quantity::from_u64(*count), sum: Quantity::from_u64(*sum), buckets };

@@ -26,9 +26,9 @@ pub(super) fn check_target(target: &Target, status: &Status, now: Seconds) -> Re
     let is_named = named.iter().any(|obstacle| status.obstacles.contains(obstacle));
     let (replica, id) = (status.replica, &target.id);
     if target.unserved_since.is_some_and(has_lasted) && (status.is_full || !is_named) {
-        Err(format!("the status of r{replica} does not name {id}, which has no agent"))
+        Err(format!("the status of r{replica} does not list {id}, which has no agent"))
     } else if target.observable_since.is_some_and(has_lasted) && is_named {
-        Err(format!("the status of r{replica} names {id}, although its agent reads it"))
+        Err(format!("the status of r{replica} lists {id} as an obstacle, although its agent can read it"))
     } else {
         Ok(())
     }

@@ -86,7 +86,7 @@ impl Replica {
     }
 
     pub(super) fn me(&self) -> ReplicaIndex {
-        ReplicaIndex::new(u16::try_from(self.index).expect("there are few replicas"))
+        ReplicaIndex::new(u16::try_from(self.index).expect("the index fits in a u16"))
     }
 
     /// Returns the time on the replica's clock.
@@ -124,7 +124,7 @@ impl Replica {
         let mut cycle = self.new_cycle();
         if let Some((state, seals)) = self.journal.take() {
             seals.into_iter().for_each(|seal| cycle.restore(seal));
-            cycle.install(&state).expect("the state is its own");
+            cycle.install(&state).expect("the replica's own snapshot is valid");
         }
         cycle.resubmit();
         let genesis = cycle.state().genesis();
@@ -282,7 +282,7 @@ impl Replica {
         let next = process.cycle.state().next_root().expect("the epoch has ended");
         self.roots.push(VerifiedRoot::clone(next).beginning_at(state.id().ends_at(last.height())));
         let mut cycle = self.new_cycle();
-        cycle.install(&state.to_bytes()).expect("the state is its own");
+        cycle.install(&state.to_bytes()).expect("the replica's own snapshot is valid");
         for seal in process.cycle.seals().iter().rev() {
             cycle.report_again(seal, self.now.1);
         }

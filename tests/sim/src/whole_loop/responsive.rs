@@ -115,13 +115,13 @@ impl Deadline {
         let (patience, waited) = (situation.patience(), now.saturating_sub(self.due));
         if waited.min(now - self.obstructed) > patience {
             return Err(format!(
-                "{} got no plan for {waited} s, although nothing stood in the way",
+                "{} got no plan for {waited} s, although no fault prevented one",
                 watch.target_id()
             ));
         }
         if waited.min(now - self.explained) > patience + OVERDUE + PIPELINE {
             return Err(format!(
-                "{} got no plan for {waited} s, and the status named no obstacle",
+                "{} got no plan for {waited} s, and the status reported no obstacle",
                 watch.target_id()
             ));
         }

@@ -76,7 +76,7 @@ pub(super) fn first(genesis: &Genesis, replicas: usize) -> VerifiedRoot {
         recovery: None,
         standby: false,
     };
-    VerifiedRoot::first(&sign(&root, 0)).expect("its owner has signed it")
+    VerifiedRoot::first(&sign(&root, 0)).expect("the owner signed the root")
 }
 
 /// Returns the envelope of the next root, with the same replicas and rules 3.

@@ -253,6 +253,6 @@ impl Scenario {
 
     /// Returns the number of faulty replicas that the committee tolerates.
     pub(super) fn tolerated(&self) -> usize {
-        quorate_types::CommitteeSize::new(self.clocks.len()).expect("a possible size").faults()
+        quorate_types::CommitteeSize::new(self.clocks.len()).expect("the committee size is valid").faults()
     }
 }

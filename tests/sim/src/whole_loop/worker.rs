@@ -81,7 +81,7 @@ impl Worker {
     /// Simulates a restart: reloads the state file and discards everything else.
     pub(super) fn restart(&mut self) {
         self.memory = AgentState::from_bytes(&self.memory.to_bytes(), &self.trust.roots, &self.trust.target)
-            .expect("it is its own");
+            .expect("the worker's own state file is valid");
         self.forget_observation();
     }
 

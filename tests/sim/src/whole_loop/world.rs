@@ -231,7 +231,11 @@ impl World<'_, '_> {
             if self.upgraded.is_some_and(|upgraded| end < upgraded + SPAN + 3 * WINDOW) {
                 continue;
             }
-            let index = self.targets.iter().position(|target| target.id == plan.target).expect("it has one");
+            let index = self
+                .targets
+                .iter()
+                .position(|target| target.id == plan.target)
+                .expect("the plan is for a known target");
             self.targets[index].decided += 1;
             let (watch, slots) = (&scenario.watches[index], before.amount().zip(after.amount()));
             let (ledger, upgraded) = (&self.network.ledger, self.upgraded);
@@ -253,7 +257,7 @@ impl World<'_, '_> {
                     self.count(Count::ScaleDown);
                 }
             } else if let Some(exception) = Exception::VARIANTS.iter().find(|it| claim.holds(Some(**it))) {
-                self.note(|| format!("its reason was false, which nobody could know: {exception:?}"));
+                self.note(|| format!("its reason was false, which no replica could detect: {exception:?}"));
                 self.count(Count::Excused(*exception));
             } else {
                 return Err(format!(

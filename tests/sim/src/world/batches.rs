@@ -70,7 +70,7 @@ impl World<'_> {
         for (from, _) in self.scenario.adversaries.clone() {
             let command = |part: u8, bytes| {
                 let head = format!("batch {index} of {from}, {part}").into_bytes();
-                Command::new(head, vec![part; bytes]).expect("it is not too large")
+                Command::new(head, vec![part; bytes]).expect("the command is within the size limit")
             };
             for to in self.everybody.clone() {
                 let batch = match (trick, (to.as_usize() + index).is_multiple_of(2)) {

@@ -17,7 +17,7 @@ impl World<'_> {
         let submission = &self.scenario.submissions[index];
         let at = submission.at;
         let command = Command::new(format!("command {index}").into_bytes(), submission.body.clone());
-        let command = command.expect("it is small");
+        let command = command.expect("the command is within the size limit");
         self.trace.event(self.now_ms, &[13, number(at), index as u64], || format!("{at}: command {index}"));
         self.invariants.submitted(&command);
         self.submitted.push(Submitted { command: command.clone(), at, incarnation: None });
@@ -35,7 +35,7 @@ impl World<'_> {
         {
             submitted.incarnation = Some(node.incarnation());
             let taken = node.handle(self.now_ms, Input::Submit(submitted.command.clone()));
-            self.invariants.claim(taken.is_ok(), || format!("{at} has no room for a command"));
+            self.invariants.claim(taken.is_ok(), || format!("{at} has no capacity for a command"));
         }
         self.pump(at);
     }
@@ -76,7 +76,8 @@ impl World<'_> {
             match self.seats.get_mut(&replica) {
                 Some(Seat::Honest(node)) => {
                     let taken = node.handle(self.now_ms, Input::SubmitFor(share, command.clone()));
-                    self.invariants.claim(taken.is_ok(), || format!("{replica} has no room for a command"));
+                    self.invariants
+                        .claim(taken.is_ok(), || format!("{replica} has no capacity for a command"));
                 }
                 Some(Seat::Adversary(adversary)) => adversary.submit(self.now_ms, command),
                 None => {}

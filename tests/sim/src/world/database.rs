@@ -63,12 +63,12 @@ impl World<'_> {
         let is_refused = found.is_older_than(*recorded);
         let is_whole = self.scenario.is_sound(replica) && self.scenario.plants.is_empty();
         self.invariants
-            .claim(!(is_refused && is_whole), || format!("{replica}'s database refuses its whole journal"));
+            .claim(!(is_refused && is_whole), || format!("{replica}'s database refuses its intact journal"));
         if self.scenario.stress != Some(Stress::OlderJournal) {
             return true;
         }
         self.invariants.claim(is_refused || found.signed >= recorded.signed, || {
-            format!("{replica} starts on a journal that lacks signatures of which its database knows")
+            format!("{replica} starts on a journal that lacks signatures recorded in its database")
         });
         if is_refused {
             node.crash(Crash::Process);

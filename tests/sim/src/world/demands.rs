@@ -60,7 +60,8 @@ impl World<'_> {
             let waiting = self.core(at).map_or(usize::MAX, Core::pending_commands);
             for _ in 0..(LOADED * BACKLOG).saturating_sub(waiting).div_ceil(LOADED * BATCH).min(3) {
                 let head = |number| (format!("{} {number}", self.submitted.len()), []);
-                let batch = Command::many(&Vec::from_iter((0..BATCH).map(head))).expect("they are small");
+                let batch = Command::many(&Vec::from_iter((0..BATCH).map(head)))
+                    .expect("the commands are within the size limit");
                 batch.iter().for_each(|command| self.invariants.submitted(command));
                 let Some(Seat::Honest(node)) = self.seats.get_mut(&at) else { continue };
                 let (command, incarnation) = (batch[BATCH - 1].clone(), Some(node.incarnation()));
@@ -84,14 +85,14 @@ impl World<'_> {
         );
         let is_overload = self.scenario.stress == Some(Stress::Overload);
         self.invariants.claim(!(gives_up && is_overload), || {
-            format!("{replica} gives an honest leader up under overload")
+            format!("{replica} abandons an honest leader under overload")
         });
     }
 
     pub(super) fn invariant_waiting_commands_hold_little_memory(&mut self, replica: ReplicaIndex) {
         let Some((needed, held)) = self.core(replica).map(Core::pending_memory) else { return };
         self.invariants.claim(held <= 2 * needed + SPARE_BYTES, || {
-            format!("{replica} holds {held} bytes for waiting commands of {needed}")
+            format!("{replica} retains {held} bytes for {needed} bytes of pending commands")
         });
     }
 

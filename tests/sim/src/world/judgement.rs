@@ -56,7 +56,7 @@ impl World<'_> {
             return;
         }
         self.strike_out();
-        self.invariant_every_command_is_committed("at rest");
+        self.invariant_every_command_is_committed("although the cluster is idle");
         self.invariant_all_rest_in_one_state();
         self.conclude();
     }
@@ -92,7 +92,7 @@ impl World<'_> {
             let (rests, height) =
                 (node.next_wake_ms().is_none() && !core.is_awake(), core.committed_height());
             awake += usize::from(!rests);
-            self.invariants.claim(rests || awake <= bearable, || format!("{replica} does not come to rest"));
+            self.invariants.claim(rests || awake <= bearable, || format!("{replica} does not become idle"));
             // The journal retains two checkpoint records, and a few more while a peer is fetching the oldest.
             // A power failure may restore one whose removal was not synced. The next checkpoint would remove
             // it, but an idle cluster makes none. Checkpoints may be more than one interval apart if votes
@@ -102,11 +102,16 @@ impl World<'_> {
                     && kept.held <= MOST_HELD
                     && (kept.bases < 2 || (kept.blocks as u64) < height.number())
             });
-            self.invariants.claim(bounded, || format!("{replica} keeps too much: {:?}", node.kept()));
+            self.invariants
+                .claim(bounded, || format!("{replica} retains too much in its journal: {:?}", node.kept()));
             let state = (height, node.state(), node.root());
             let (other, expected) = *first.get_or_insert((replica, state));
             self.invariants.claim(state == expected, || {
-                format!("{replica} rests at height {height}, {other} at {} or in another state", expected.0)
+                format!(
+                    "{replica} is idle at height {height}, but {other} is at height {} or has a different \
+                     state",
+                    expected.0
+                )
             });
         }
     }
@@ -130,7 +135,7 @@ impl World<'_> {
                 if node.core().is_some() && self.scenario.is_sound(*replica) {
                     let known = node.newest_plan(&target);
                     self.invariants.claim(known == newest, || {
-                        format!("{replica} knows plan {known} of {target} as the newest, not {newest}")
+                        format!("{replica} has plan {known} as the newest for {target}, expected {newest}")
                     });
                 }
             }

@@ -200,7 +200,7 @@ impl<S: Sender> Application<S> {
 
 fn broadcast(sender: &mut impl Sender, message: &Bytes, peers: usize) -> Result<()> {
     let reached = sender.send(Recipients::All, message.clone(), false).len();
-    ensure!(reached == peers, "a message went to {reached} of {peers} peers");
+    ensure!(reached == peers, "a message reached only {reached} of {peers} peers");
     Ok(())
 }
 

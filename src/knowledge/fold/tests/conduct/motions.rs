@@ -17,7 +17,7 @@ fn calm(n: u8) -> Watched {
 }
 
 fn end(watched: &Watched) -> Option<DrillEnd> {
-    watched.overview().drill.expect("one was ordered").end
+    watched.overview().drill.expect("a drill was ordered").end
 }
 
 /// COND-M1, COND-M2.

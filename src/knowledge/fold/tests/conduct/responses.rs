@@ -68,18 +68,18 @@ fn the_values_of_a_quarantined_replica_count_only_where_too_few_are_left() {
     watched.values = [10, 20, 900, 30].map(Some).into();
     watched.offend(2);
     watched.calm(1);
-    assert_eq!(watched.queue(), Some([20, 30]), "the quarantine is only shown");
+    assert_eq!(watched.queue(), Some([20, 30]), "the quarantine is not enforced yet");
     watched.set(|settings| settings.respond = true);
     watched.calm(1);
     assert_eq!(watched.queue(), Some([10, 30]));
     assert_eq!(
         watched.closed.as_ref().map(|closed| closed.reporters.len()),
         Some(4),
-        "its report has closed the window"
+        "the quarantined replica's report still counts towards closing the window"
     );
     watched.values[3] = None;
     watched.calm(1);
-    assert_eq!(watched.queue(), Some([10, 900]), "with two reports nothing could be said");
+    assert_eq!(watched.queue(), Some([10, 900]), "two reports would be too few to merge");
 }
 
 /// COND-R3, COND-R5.
@@ -122,7 +122,7 @@ fn never_more_than_f_lose_weight_and_two_kinds_propose_a_removal() {
     assert_eq!(
         [3, 1].map(|it| watched.responses(it).contains(&Quarantine)),
         [false, true],
-        "its turn has come"
+        "r1 is quarantined once r3's quarantine expires"
     );
     watched.apply(ControlCommand::Evidence(watched.double_timeout(1)));
     assert_eq!([3, 1].map(|it| watched.responses(it).contains(&RemovalProposed)), [false, true]);
@@ -189,11 +189,16 @@ fn a_case_needs_the_signatures_of_f_plus_one_over_the_same_bytes() {
     watched.pass(2, |observer, peer| if (observer, peer) == (0, 2) { NO_VOTES } else { super::GOOD });
     watched.offend(2);
     let (keys, state) = (&watched.replicas.keys, &watched.replicas.state);
-    let (committee, conduct) = (state.committee(), state.conduct().expect("these are rules 2"));
+    let (committee, conduct) =
+        (state.committee(), state.conduct().expect("conduct is tracked from rules 2 on"));
     let case =
-        conduct.case(place(2), committee, state.operators(), state.evidence()).expect("it is a member");
+        conduct.case(place(2), committee, state.operators(), state.evidence()).expect("r2 is a member");
     assert_eq!(case.observed[&place(0)][&ConductCounter::VotesWithheld], 16);
-    assert_eq!(case.merged.get(&ConductCounter::VotesWithheld), None, "one observer moves no figure");
+    assert_eq!(
+        case.merged.get(&ConductCounter::VotesWithheld),
+        None,
+        "a single observer cannot change a merged count"
+    );
     assert_eq!((case.merged[&ConductCounter::Messages], case.proofs.len()), (20, 1));
     let mut lie = case.clone();
     lie.summary.standing = 100;
@@ -201,7 +206,8 @@ fn a_case_needs_the_signatures_of_f_plus_one_over_the_same_bytes() {
         [(&case, 0), (&case, 1), (&lie, 2)].map(|(case, signer)| case.sign(&keys[signer]).to_json());
     assert!(matches!(VerifiedCase::verify(&own, committee), Err(CaseError::Envelope(_))));
     assert_eq!(VerifiedCase::gather([&own[..], &own, &other, b"{}"], committee), None);
-    let gathered = VerifiedCase::gather([&other[..], &own, &same], committee).expect("two have signed it");
+    let gathered = VerifiedCase::gather([&other[..], &own, &same], committee)
+        .expect("two replicas signed the same case");
     assert_eq!((gathered.case(), gathered.signers()), (&case, &[place(0), place(1)][..]));
     assert_eq!(VerifiedCase::verify(&gathered.envelope().to_json(), committee), Ok(gathered.clone()));
     let next = watched.replicas.next_epoch(&[0, 1, 2, 3], operators());

@@ -69,16 +69,16 @@ fn standby_roots_switch_the_protocol_there_and_back_and_not_too_often() {
     let (mut first, there, back) = with_roots();
     assert!(
         matches!(first.hand_in(&back), Some(RootRefusal::NotVerified(_))),
-        "it follows one that is not there"
+        "its predecessor root has not been submitted"
     );
     assert_eq!([&there, &back].map(|root| first.hand_in(root)), [None, None]);
-    assert!(first.hand_in(&there).is_some(), "whoever has it cannot have it twice");
+    assert!(first.hand_in(&there).is_some(), "the same standby root cannot be submitted twice");
     first.calm(5);
     assert_eq!(first.next_protocol(), None);
     first.values[2] = None;
     first.calm(4);
     assert_eq!(first.next_protocol(), Some(Protocol::Pbft));
-    let mut second = first.begin(first.replicas.state.next_root().expect("it has ended"));
+    let mut second = first.begin(first.replicas.state.next_root().expect("the epoch has ended"));
     second.calm(35);
     assert_eq!(
         (second.overview().threat.level, second.next_protocol()),

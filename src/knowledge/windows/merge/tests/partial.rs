@@ -100,7 +100,7 @@ fn marks_name_any_number_of_sources_and_only_those() {
     let some: BTreeSet<SourceId> = all.iter().step_by(3).cloned().collect();
     let marks = Unheard::of(some.clone(), &named, Rules::Three);
     assert_eq!(marks.resolved(&named), Unheard::Of(some.clone()));
-    assert_eq!(marks.resolved(&all[1..].iter().collect()), Unheard::Anybody, "other policies are in force");
+    assert_eq!(marks.resolved(&all[1..].iter().collect()), Unheard::Anybody, "the policies have changed");
     assert_eq!(Unheard::of(some, &named, Rules::Two), Unheard::Anybody);
     let missed = Missed::of(MissedSources { unheard: marks, ..MissedSources::default() });
     assert!(missed.is_of(Rules::Three) && !missed.is_of(Rules::Two));
@@ -114,8 +114,8 @@ fn uneven_telemetry_is_named_but_only_a_contradiction_costs_standing() {
     let omitted = WindowSummary { series: [(key("airflow", "other", "a"), level(&[1]))].into() };
     let rows = [
         (&empty, &usual, false, Some(Difference::Extra), "a source posts to one replica"),
-        (&usual, &extra, false, Some(Difference::Extra), "one of its workers does"),
-        (&usual, &empty, false, Some(Difference::Missing), "the relay does not know one replica"),
+        (&usual, &extra, false, Some(Difference::Extra), "one worker of a source posts to one replica"),
+        (&usual, &empty, false, Some(Difference::Missing), "the relay does not forward to one replica"),
         (&usual, &false_value, true, None, "a replica changes a value"),
         (&usual, &omitted, true, Some(Difference::Extra), "a replica omits a series"),
     ];

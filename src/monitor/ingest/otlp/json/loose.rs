@@ -49,7 +49,7 @@ impl Loose {
         }
     }
 
-    #[expect(clippy::cast_precision_loss, reason = "a client wrote an integer where a double belongs")]
+    #[expect(clippy::cast_precision_loss, reason = "a client sent an integer for a double field")]
     pub(super) fn to_f64(&self) -> Option<f64> {
         match self {
             Self::Unsigned(number) => Some(*number as f64),
@@ -80,7 +80,7 @@ impl<'de> Visitor<'de> for LooseVisitor {
     type Value = Loose;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a number or its text")
+        f.write_str("a number or a numeric string")
     }
     fn visit_u64<E: Error>(self, number: u64) -> Result<Loose, E> {
         Ok(Loose::Unsigned(number))

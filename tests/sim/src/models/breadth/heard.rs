@@ -52,7 +52,7 @@ impl Search {
             let from = place(proposal.block.proposer());
             messages.push((from, self.automaton.message(Message::Proposal(proposal))));
         }
-        let next = u32::try_from(self.heard_numbers.len()).expect("far fewer fit into memory");
+        let next = u32::try_from(self.heard_numbers.len()).expect("the number of entries fits in a u32");
         let number = *self.heard_numbers.entry(messages.clone()).or_insert(next);
         let committed = self.committed(&certified);
         let heard = Rc::new(Heard { number, messages, certified, timed_out, committed, broken });
@@ -80,8 +80,11 @@ impl Search {
             if signatures.len() + self.bound.byzantine.len() < QUORUM {
                 continue;
             }
-            let height =
-                self.automaton.block(block).expect("honest replicas vote for what they have").height();
+            let height = self
+                .automaton
+                .block(block)
+                .expect("honest replicas only vote for blocks that they have")
+                .height();
             let statement = statements::vote(&self.committee, view, height, block);
             if self.bound.merges {
                 let first = (0..REPLICAS).take(QUORUM);

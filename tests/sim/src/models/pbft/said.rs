@@ -93,12 +93,14 @@ pub(super) fn check<'a>(mut earlier: Vec<&'a Statement>, says: &'a [Statement]) 
         }
         let is_second = |old: &Statement| discriminant(old) == discriminant(new) && old.slot() == new.slot();
         if let Some(old) = earlier.iter().find(|old| is_second(old) || old.slot().0 > new.slot().0) {
-            return Err(format!("contradicts {old:?} by {new:?}"));
+            return Err(format!("contradicts {old:?} with {new:?}"));
         }
         if let Statement::ViewChange(view, Claim { decided, prepared, .. }) = new
             && decided.iter().chain(prepared).any(|ballot| ballot.view >= *view)
         {
-            return Err(format!("asks for a view that it knows to have begun: {new:?}"));
+            return Err(format!(
+                "sent a view change with a certificate from the requested view or a later one: {new:?}"
+            ));
         }
         earlier.push(new);
     }
