@@ -1,7 +1,7 @@
-//! A real agent of a real cluster, and an Airflow that answers from a record: what it refuses changes nothing and is
-//! told by a signed receipt; what it takes is read back.
+//! Tests a real agent and cluster against a mock Airflow that replays recorded responses. A rejected change
+//! leaves the pool unchanged and is reported in a signed receipt. An accepted change is read back.
 //!
-//! Invariant: every wait is for a condition, none is for a time.
+//! Invariant: tests wait for conditions, never for a fixed time.
 
 #[expect(dead_code, reason = "the actuator's own tests use the rest")]
 #[path = "../support/airflow.rs"]
@@ -21,21 +21,21 @@ use quorate_types::TargetId;
 use recorded::{PASSWORD, RecordedAirflow, USER};
 use serde_json::{Value, json};
 
-/// A backlog that breaks the example policy's threshold of 20.
+/// A backlog that exceeds the example policy's threshold of 20.
 const BACKLOG: i64 = 30;
 
-/// An agent's process; it ends with its handle.
+/// An agent process that is killed on drop.
 struct Agent(Child);
 
 impl Agent {
-    /// Starts the agent of the cluster's target for the pool `extract_pool`.
+    /// Starts an agent for the cluster's target, acting on the Airflow pool `extract_pool`.
     fn start(cluster: &Cluster, airflow: &RecordedAirflow) -> Self {
         let layout = Layout::of(cluster.folder().to_owned());
         let target = TargetId::new(TARGET).expect("a valid name");
         let password = cluster.folder().join("airflow-password");
-        fs::write(&password, PASSWORD).expect("the folder is ours");
-        fs::set_permissions(&password, Permissions::from_mode(0o600)).expect("it is ours");
-        let log = |name: &str| File::create(cluster.folder().join(name)).expect("the folder is ours");
+        fs::write(&password, PASSWORD).expect("the directory is writable");
+        fs::set_permissions(&password, Permissions::from_mode(0o600)).expect("the test has write access");
+        let log = |name: &str| File::create(cluster.folder().join(name)).expect("the directory is writable");
         let mut command = quorate();
         command.args(["-o", "jsonl", "agent", "run", "--target", TARGET, "--stale-after", "10"]);
         for place in 0..REPLICAS {
@@ -61,13 +61,13 @@ impl Agent {
 
 impl Drop for Agent {
     fn drop(&mut self) {
-        // It may have ended by itself; then there is nothing left to end.
+        // Ignore errors: the process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// The first event of a kind that the agent told and the condition holds for.
+/// Waits for the agent's first event of type `event` that matches the predicate.
 fn told(cluster: &Cluster, event: &str, is_it: impl Fn(&Value) -> bool) -> Value {
     cluster.eventually(&format!("{event} of the agent"), || {
         let text = fs::read_to_string(cluster.folder().join("agent.jsonl")).unwrap_or_default();
@@ -93,12 +93,12 @@ fn a_refusal_of_airflow_changes_nothing_and_the_next_plan_changes_the_pool() {
         receipt["outcome"] == json!({ "kind": "refused", "why": "target_failed" })
     });
     let failed = told(&cluster, "target_failed", |failed| failed["seq"] == refused["seq"]);
-    let error = failed["error"].as_str().expect("it says why");
+    let error = failed["error"].as_str().expect("the event has an error message");
     assert!(error.contains("cannot set pool extract_pool of Airflow to 6 slots"), "{error}");
     assert!(error.contains("403 Forbidden") && error.contains("next:"), "{error}");
     assert_eq!(airflow.engine().slots["extract_pool"], 3);
 
-    // Meanwhile the token has expired too: the agent logs in anew by itself.
+    // Expire the token as well. The agent must log in again automatically.
     airflow.engine().refuses_changes = None;
     airflow.engine().token = "token-2".to_owned();
     let applied = cluster.told("r0", "receipt_logged", |receipt| {

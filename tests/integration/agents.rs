@@ -1,5 +1,5 @@
-//! Agents against replicas that lie, and agents as real processes: on one target together, killed in the middle of
-//! a change, and in front of a contradiction.
+//! Tests agents against Byzantine replicas, and as real processes: two agents on one target, an agent killed
+//! during a change, and an agent that receives contradictory documents.
 
 mod cluster;
 mod fleet;

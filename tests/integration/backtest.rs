@@ -1,5 +1,7 @@
-//! `quorate backtest` against plants that are processes: the one in Python that is an example, and ones that die, stall
-//! or talk nonsense. Invariant: every wait ends by itself, and no test looks at a clock.
+//! Tests `quorate backtest` with external plants (processes that simulate the controlled system): the Python
+//! example, and plants that crash, stall or print invalid output.
+//!
+//! Invariant: every wait terminates, and no test reads a clock.
 
 use std::{
     path::{Path, PathBuf},
@@ -32,7 +34,8 @@ fn complaint(output: &Output) -> String {
 
 const DRAIN: &str = "examples/plants/drain.toml";
 
-/// Answers every order with a level of 500, but the fourth with what the test says.
+/// Returns a plant command that answers each request with a tank level of 500, and runs the Python statement
+/// `fourth` before its fourth response.
 fn talks(fourth: &str) -> String {
     format!(
         r#"python3 -c '
@@ -54,16 +57,16 @@ fn a_plant_in_another_language_is_driven_to_its_end_and_twice_the_same() {
     assert_eq!(one.status.code(), Some(0), "{}", complaint(&one));
     assert_eq!(String::from_utf8_lossy(&one.stdout), String::from_utf8_lossy(&other.stdout));
     let lines = lines(&one);
-    let (end, plans) = lines.split_last().expect("it tells how it ended");
+    let (end, plans) = lines.split_last().expect("the backtest prints a summary");
     assert_eq!((end["ended"].as_str(), end["account"]["violation_minutes"].is_u64()), (Some("done"), true));
     let slots = |plan: &Value| plan["to"]["slots"].as_u64().expect("pumps are slots");
     let most = plans.iter().map(slots).max().expect("the tank fills");
     assert!(most >= 6, "thirty litres a second need six pumps: {plans:?}");
-    assert!(plans.last().is_some_and(|last| slots(last) < most), "and fewer when it is empty");
+    assert!(plans.last().is_some_and(|last| slots(last) < most), "fewer pumps run when the tank is empty");
 }
 
-/// The policies to begin with, each against the plant that it was written for, with metrics that come once a minute: the states that its
-/// plans set, in their order.
+/// Runs the example policy `name` against the plant that it was written for, with metrics once a minute.
+/// Asserts that its plans set the `expected` states, in order.
 fn sets(name: &str, expected: &[&str]) {
     let policy = format!("examples/policies/{name}.toml");
     let run = backtest(&policy, &format!("python3 examples/plants/services.py {name}"), &[]);
@@ -94,7 +97,7 @@ fn a_service_gets_workers_at_once_and_gives_them_back_after_a_calm() {
     sets("service", &[&["7", "27", "short", "full"], &back[..]].concat());
 }
 
-/// Each row: what the fourth line is instead, and what is said of it.
+/// Each row has the statement that replaces the plant's fourth line, and the expected error message.
 #[test]
 fn a_plant_that_fails_ends_it_with_its_last_state_and_the_reason() {
     let rows = [
@@ -114,9 +117,9 @@ fn a_plant_that_fails_ends_it_with_its_last_state_and_the_reason() {
         let output = backtest(DRAIN, &talks(fourth), &["--time-out", "10m"]);
         let complaint = complaint(&output);
         assert_eq!(output.status.code(), Some(1), "{fourth}: {complaint}");
-        assert!(complaint.contains(expected), "{fourth} is told: {complaint}");
+        assert!(complaint.contains(expected), "{fourth} is reported: {complaint}");
         let lines = lines(&output);
-        let end = lines.last().expect("it tells how it ended");
+        let end = lines.last().expect("the backtest prints a summary");
         assert_eq!(
             (end["ended"].as_str(), end["after_ms"].as_u64()),
             (Some("failed"), Some(3000)),
@@ -127,7 +130,7 @@ fn a_plant_that_fails_ends_it_with_its_last_state_and_the_reason() {
     }
 }
 
-/// Whatever else this machine does, the plant says nothing in any span.
+/// The plant never prints anything, so the result does not depend on machine load.
 #[test]
 fn a_plant_that_says_nothing_is_waited_for_as_long_as_it_was_told() {
     let output = backtest(DRAIN, "sleep 600", &["--time-out", "50ms"]);
@@ -151,10 +154,11 @@ fn settings_that_do_not_fit_are_refused_before_anything_runs() {
     }
 }
 
-/// One policy of the file looks at a series that the plant does not have, and one that comes once a minute is seen in the end.
+/// One policy watches a series that the plant never emits. Another watches a series that is emitted once a
+/// minute and is eventually read.
 #[test]
 fn each_policy_without_a_plan_is_told_with_its_newest_reason() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let path = folder.path().join("policy.toml");
     let drain = std::fs::read_to_string(root().join(DRAIN)).expect("it is there");
     let watch = |name: &str, series: &str| {
@@ -164,7 +168,7 @@ fn each_policy_without_a_plan_is_told_with_its_newest_reason() {
         )
     };
     let text = drain + &watch("mistyped", "tank.lewel") + &watch("rare", "tank.rare");
-    std::fs::write(&path, text).expect("the folder can be written");
+    std::fs::write(&path, text).expect("the directory is writable");
     let plant = r#"python3 -c '
 import json, sys
 for number, line in enumerate(sys.stdin, 1):
@@ -176,7 +180,7 @@ for number, line in enumerate(sys.stdin, 1):
     let output = backtest(path.to_str().expect("it is text"), plant, &[]);
     assert_eq!(output.status.code(), Some(0), "{}", complaint(&output));
     let lines = lines(&output);
-    let idle = lines.last().expect("it tells how it ended")["without_a_plan"].as_array().cloned();
+    let idle = lines.last().expect("the backtest prints a summary")["without_a_plan"].as_array().cloned();
     let idle = idle.expect("no policy planned");
     let why = |name: &str| idle.iter().find(|line| line["policy"] == name).map(|line| line["why"].clone());
     assert_eq!(why("mistyped"), Some("quiet: it has not read a value yet".into()));
@@ -185,7 +189,7 @@ for number, line in enumerate(sys.stdin, 1):
 
 #[test]
 fn a_plant_that_reads_nothing_is_ended_with_all_that_it_started() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let number = folder.path().join("number");
     let plant = format!(
         r#"sleep 600 & echo $! > {}; exec python3 -c '
@@ -200,9 +204,10 @@ while True:
     assert!(complaint(&output).contains("does not read its standard input"), "{}", complaint(&output));
     let number = std::fs::read_to_string(number).expect("the shell wrote it");
     let state = || std::fs::read_to_string(format!("/proc/{}/stat", number.trim())).unwrap_or_default();
-    // What was killed takes a moment to end, on a loaded machine a longer one.
+    // A killed process takes a moment to exit, and longer on a loaded machine.
     let is_gone = || (state().is_empty() || state().contains(") Z ")).then_some(());
-    crate::harness::poll(is_gone).unwrap_or_else(|| panic!("it is still there: {}", state()));
+    crate::harness::poll(is_gone)
+        .unwrap_or_else(|| panic!("the child process is still running: {}", state()));
 }
 
 #[test]

@@ -1,8 +1,10 @@
-//! Checkpoints with real processes: a replica that was never there joins a cluster whose log is pruned, one that was
-//! away for long catches up while load goes on, a journal stays small, and an empty database is begun at a checkpoint.
+//! Tests checkpoints with real processes. A new replica joins a cluster whose log is pruned, a replica
+//! catches up under load after a long outage, journals stay small, and an empty database is initialized from
+//! a checkpoint.
 //!
-//! The clusters are founded and started here replica by replica, because one of them shall not have run before.
-//! Invariant: every wait is for a condition, none is for a time.
+//! The tests start replicas one by one, because one replica must never have run before.
+//!
+//! Invariant: tests wait for conditions, never for a fixed time.
 
 use std::process::Command;
 
@@ -16,11 +18,12 @@ use quorate_types::Height;
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
 
-/// A backlog that breaks the example policy's threshold of 20.
+/// A backlog that exceeds the example policy's threshold of 20.
 const BACKLOG: i64 = 30;
 
-/// The most segments that a pruned journal has: two bases with what came after each, one that is being begun, and what
-/// a database that is a checkpoint behind still needs.
+/// The maximum number of segments in a pruned journal. It covers two checkpoint records with the entries
+/// after each, one that is being started, and the entries still needed by a database that lags by one
+/// checkpoint.
 const SEGMENTS: usize = 6;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -46,10 +49,10 @@ async fn a_replica_that_was_never_there_joins_a_pruned_cluster_with_nothing_on_i
 
     cluster.start(3);
     let installed = cluster
-        .eventually("r3 to go on from a certified state", || cluster.events(3, "installed").first().cloned());
+        .eventually("r3 to install a certified state", || cluster.events(3, "installed").first().cloned());
     let height = Height::new(installed["height"].as_u64().expect("it is a number"));
     let served = cluster.eventually("a plan at r3", || cluster.newest_plan(3));
-    assert_eq!(served, plan, "agents are served what was ordered before r3 was there");
+    assert_eq!(served, plan, "r3 serves the plan that was logged before it joined");
     cluster.eventually("r3's reports to count", || {
         let all = |told: &Value| told["reports"] == REPLICAS;
         cluster.events(0, "window_final").into_iter().find(all)
@@ -61,20 +64,25 @@ async fn a_replica_that_was_never_there_joins_a_pruned_cluster_with_nothing_on_i
         let store = cluster.status(3)?.store;
         (store.gap.is_some() && store.applied_height > height).then_some(store)
     });
-    let gap = stored.gap.expect("it was looked for");
+    let gap = stored.gap.expect("the wait above required a gap");
     assert_eq!(gap.first, Height::new(1));
     assert!(gap.last >= height, "{gap:?}");
     assert_eq!(stored.failure, None);
-    assert_eq!(cluster.status(0).expect("it runs").store.gap, None, "r0 has stored everything");
+    assert_eq!(
+        cluster.status(0).expect("the replica is running").store.gap,
+        None,
+        "r0 has stored everything"
+    );
 
-    // The documented restore under the running replica, whose journal no longer reaches back to the first block: what the backup
-    // has is there again, and of what came after it is only missing what the journal had given up.
+    // Follow the documented restore procedure while the replica runs. Its journal no longer reaches back to
+    // the first block. Everything in the backup must be restored, and of the later blocks only those pruned
+    // from the journal may be missing.
     let backup = cluster.folder.path().join("r0.dump");
     run("pg_dump", &["--format=custom", "--file", &backup.to_string_lossy(), &first]);
     recreate(&first).await;
     run("pg_restore", &["--exit-on-error", "--dbname", &first, &backup.to_string_lossy()]);
-    let height = cluster.status(0).expect("it runs").height;
-    let stored = cluster.eventually("r0's database to go on", || {
+    let height = cluster.status(0).expect("the replica is running").height;
+    let stored = cluster.eventually("r0's database to resume", || {
         let store = cluster.status(0)?.store;
         (store.state == StoreState::Storing && store.applied_height > height).then_some(store)
     });
@@ -82,19 +90,19 @@ async fn a_replica_that_was_never_there_joins_a_pruned_cluster_with_nothing_on_i
     let mut connection = PgConnection::connect(&first).await.expect("the server answers");
     let count = "SELECT min(height) = 1 AND count(*) + $1 = max(height) FROM block_headers";
     let is_whole: bool = sqlx::query_scalar(count)
-        .bind(i64::try_from(missing).expect("few blocks"))
+        .bind(i64::try_from(missing).expect("the block count fits in an i64"))
         .fetch_one(&mut connection)
         .await
         .expect("it is there");
-    assert!(is_whole, "a block is missing, and {:?} does not say so", stored.gap);
+    assert!(is_whole, "a block is missing that the gap {:?} does not cover", stored.gap);
 }
 
 fn run(program: &str, arguments: &[&str]) {
-    let output = Command::new(program).args(arguments).output().expect("it comes with Postgres");
+    let output = Command::new(program).args(arguments).output().expect("the Postgres tools are installed");
     assert!(output.status.success(), "{program}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Puts an empty database in the place of this one, whoever uses it.
+/// Drops the database, even if it is in use, and creates an empty one with the same name.
 async fn recreate(url: &str) {
     let (before, rest) = url.split_once("///").expect("the server has a socket");
     let (name, parameters) = rest.split_once('?').expect("the URL names the socket");
@@ -105,7 +113,7 @@ async fn recreate(url: &str) {
         format!("CREATE DATABASE {name} TEMPLATE template0 ENCODING 'UTF8'"),
     ] {
         let done = sqlx::raw_sql(AssertSqlSafe(statement)).execute(&mut connection).await;
-        done.expect("nothing keeps it");
+        done.expect("the database can be recreated");
     }
 }
 
@@ -121,12 +129,12 @@ async fn a_replica_that_was_away_for_many_checkpoints_catches_up_under_load_and_
     let left_at = cluster.checkpoints(0, 6);
 
     cluster.start(2);
-    cluster
-        .eventually("r2 to go on from a certified state", || cluster.events(2, "installed").last().cloned());
+    cluster.eventually("r2 to install a certified state", || cluster.events(2, "installed").last().cloned());
     cluster.agree_above(2, 0, left_at);
     cluster.eventually("r2 to be ready", || cluster.status(2)?.is_ready().then_some(()));
 
-    // An emptied database takes what the journal still has, and says what it lacks. What that is depends on which of the two is quicker.
+    // An empty database is filled from the remaining journal entries and reports the gap. The extent of the
+    // gap depends on a race between the database and journal pruning.
     cluster.kill(0);
     cluster.write_database_url(0, &second);
     cluster.start(0);
@@ -143,7 +151,7 @@ async fn a_replica_that_was_away_for_many_checkpoints_catches_up_under_load_and_
     for place in 0..REPLICAS {
         let segments = cluster.segments(place);
         assert!(segments.len() <= SEGMENTS, "r{place}: {segments:?}");
-        let status = cluster.status(place).expect("it runs");
+        let status = cluster.status(place).expect("the replica is running");
         assert!(!status.not_ready.iter().any(|why| why.reason == NotReadyReason::Diverged), "{status:?}");
     }
     drop(engine);

@@ -1,5 +1,5 @@
-//! The command line as scripts see it: exit codes, one clear line for a mistake, and a quiet end when the
-//! reader of its output leaves. What the subcommands do is tested beside them.
+//! Tests the command line as scripts use it: exit codes, one-line error messages, and a silent exit on a
+//! broken pipe. Each subcommand's behaviour is tested next to its code.
 
 use std::{
     fs::File,
@@ -53,7 +53,7 @@ fn the_api_is_printed_without_a_replica() {
     assert_eq!(stdout, include_str!("../../docs/openapi.json"));
 }
 
-/// The findings of `quorate hazards` with these arguments, each as its kind and the last part of its data set's name.
+/// Runs `quorate hazards` and returns each finding as its kind and the last component of its dataset name.
 fn hazards(arguments: &[&str]) -> Vec<String> {
     let (code, stdout, stderr) = run(&[&["hazards", "-o", "jsonl", "--in"], arguments].concat());
     assert_eq!((code, stderr.as_str()), (Some(0), ""));
@@ -93,10 +93,11 @@ fn every_table_that_a_trial_damaged_is_found_and_at_most_one_other() {
 
 #[test]
 fn events_are_read_from_folders_and_documents_and_past_bad_lines() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let path = folder.path().to_str().expect("it is UTF-8");
-    let write =
-        |name: &str, text: String| std::fs::write(folder.path().join(name), text).expect("it is ours");
+    let write = |name: &str, text: String| {
+        std::fs::write(folder.path().join(name), text).expect("the test has write access")
+    };
     write("a", "DELETE FROM people".to_owned());
     let (code, _, stderr) = run(&["hazards", "--in", path]);
     assert!(
@@ -121,12 +122,12 @@ fn events_are_read_from_folders_and_documents_and_past_bad_lines() {
 
 #[test]
 fn a_recorded_series_is_scored_row_by_row() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let (input, out) = (folder.path().join("in.csv"), folder.path().join("out.csv"));
     let value = |row: u32| if row == 700 { 500 } else { row * 7 % 50 };
     let rows: String =
         (0..1000).map(|row| format!("{},{}\n", 1_700_000_000 + 300 * row, value(row))).collect();
-    std::fs::write(&input, format!("timestamp,value\n{rows}")).expect("it is ours");
+    std::fs::write(&input, format!("timestamp,value\n{rows}")).expect("the test has write access");
     let path = |path: &Path| path.to_str().expect("it is UTF-8").to_owned();
     let (code, stdout, stderr) = run(&["analyze", "--in", &path(&input), "--out", &path(&out)]);
     assert_eq!((code, stderr.as_str()), (Some(0), ""));
@@ -146,17 +147,17 @@ fn a_recorded_series_is_scored_row_by_row() {
 
 #[test]
 fn a_folder_of_recordings_is_scored_the_same_by_any_number_of_threads() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let path = |name: &str| folder.path().join(name).to_str().expect("it is UTF-8").to_owned();
-    std::fs::create_dir(path("in")).expect("it is ours");
+    std::fs::create_dir(path("in")).expect("the test has write access");
     for series in 0..5_u32 {
         let value = |row: u32| if row == 400 + series { 900 } else { row * (series + 3) % 50 };
         let rows: String =
             (0..600).map(|row| format!("{},{}\n", 1_700_000_000 + 60 * row, value(row))).collect();
         std::fs::write(path(&format!("in/{series}.csv")), format!("timestamp,value\n{rows}"))
-            .expect("it is ours");
+            .expect("the test has write access");
     }
-    std::fs::write(path("in/notes.txt"), "no recording").expect("it is ours");
+    std::fs::write(path("in/notes.txt"), "no recording").expect("the test has write access");
     let scored = |threads: &str| {
         let out = path(&format!("out-{threads}"));
         let run = run(&["analyze", "--in", &path("in"), "--out", &out, "--threads", threads]);
@@ -177,23 +178,24 @@ fn a_folder_of_recordings_is_scored_the_same_by_any_number_of_threads() {
         "{stdout}"
     );
 
-    std::fs::write(path("in/2.csv"), "timestamp,value\nyesterday,1\n").expect("it is ours");
+    std::fs::write(path("in/2.csv"), "timestamp,value\nyesterday,1\n").expect("the test has write access");
     let ((code, stdout, stderr), tables) = scored("4");
     assert_eq!((code, stdout.lines().count()), (Some(1), 4), "the others are scored");
     assert!(stderr.contains("2.csv") && stderr.contains("1 of 5 recordings"), "{stderr}");
     assert!(tables[2].is_none());
 }
 
-/// Standard output has many names, and two handles to one file write over each other.
+/// Several paths refer to standard output, and two handles to the same file would overwrite each other's
+/// data.
 #[test]
 fn a_result_on_standard_output_is_whole_under_each_of_its_names() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let (input, out) = (folder.path().join("in.csv"), folder.path().join("out.csv"));
     std::fs::write(&input, "Zeit;x\nTime;Load\n13.04.2024 08:00;28,7\n13.04.2024 08:10;1.990,5\n")
-        .expect("it is ours");
+        .expect("the test has write access");
     let path = |path: &Path| path.to_str().expect("it is UTF-8").to_owned();
     for name in ["-", "/dev/stdout", "/proc/self/fd/1", &path(&out)] {
-        let stdout = File::create(&out).expect("it is ours");
+        let stdout = File::create(&out).expect("the test has write access");
         let output = quorate(&["analyze", "--in", &path(&input), "--out", name]).stdout(stdout).output();
         let (code, _, stderr) = told(output.expect("the binary starts"));
         assert_eq!((code, stderr.as_str()), (Some(0), ""), "{name}");
@@ -214,7 +216,7 @@ fn a_broken_configuration_is_one_line_with_its_own_exit_code() {
 #[test]
 fn every_policy_file_of_the_examples_is_correct() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples");
-    let listed = folder.join("policies").read_dir().expect("the folder is there");
+    let listed = folder.join("policies").read_dir().expect("the directory exists");
     let mut files: Vec<_> = listed.map(|entry| entry.expect("it can be listed").path()).collect();
     files.push(folder.join("airflow/policy.toml"));
     assert!(files.len() > 5, "{files:?}");
@@ -237,7 +239,7 @@ fn a_reader_that_has_left_ends_the_command_quietly() {
 
 #[test]
 fn a_full_disk_is_a_failure_that_is_told() {
-    let full = File::options().write(true).open("/dev/full").expect("Linux has it");
+    let full = File::options().write(true).open("/dev/full").expect("/dev/full exists");
     let output = quorate(&["config", "example"]).stdout(full).output().expect("the binary starts");
     let (code, _, stderr) = told(output);
     assert_eq!(code, Some(1));

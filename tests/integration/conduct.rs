@@ -1,7 +1,9 @@
-//! Conduct in a cluster of real processes: what follows from a double vote, each kind of drill, and a protocol that follows the threat level.
+//! Tests conduct in a cluster of real processes: the consequences of a double vote, each kind of drill, and
+//! switching the protocol with the threat level.
 //!
-//! A busy machine makes honest replicas look slow, so nothing here expects that nobody is noted. Invariant: every wait is for a
-//! condition, none is for a time.
+//! A busy machine makes honest replicas look slow, so no test expects that all replicas have a clean record.
+//!
+//! Invariant: tests wait for conditions, never for a fixed time.
 
 use std::{
     fs,
@@ -31,7 +33,7 @@ fn run(cluster: &Cluster, operator: Option<usize>, words: &str) -> Output {
     cluster.command(operator, &Vec::from_iter(words.split(' '))).output().expect("the command runs")
 }
 
-/// Runs a command that asks nobody.
+/// Runs a command that contacts no replica.
 fn offline(cluster: &Cluster, words: &str) -> Output {
     quorate()
         .current_dir(cluster.folder())
@@ -41,25 +43,26 @@ fn offline(cluster: &Cluster, words: &str) -> Output {
         .expect("the command runs")
 }
 
-/// What a command that ended with this code told last.
+/// Asserts the command's exit code and returns its last line of output as JSON.
 fn told(output: &Output, code: i32) -> Value {
     assert_eq!(output.status.code(), Some(code), "{output:?}");
     serde_json::from_str(String::from_utf8_lossy(&output.stdout).lines().last().unwrap_or("null"))
-        .expect("it tells JSON")
+        .expect("the output is JSON")
 }
 
-/// Operators sign a motion, one after the other, until it is carried; how many did.
+/// Runs the command as one operator after another until it has enough signatures. Returns the number of
+/// signers.
 fn carry(cluster: &Cluster, words: &str) -> usize {
     1 + (0..REPLICAS)
         .position(|operator| told(&run(cluster, Some(operator), words), 0)["missing"] == 0)
-        .expect("all have signed")
+        .expect("the signatures of all operators suffice")
 }
 
 fn conduct(cluster: &Cluster, what: &str, holds: impl Fn(&Overview) -> bool) -> Overview {
     cluster.eventually(what, || cluster.status(0)?.conduct.filter(&holds))
 }
 
-/// What r0's database has of a replica's case.
+/// Returns the entries of a replica's conduct case that are stored in r0's database.
 fn stored_case(cluster: &Cluster, replica: i32) -> Option<Vec<String>> {
     let flags = ReplicaFlags { config: Some(cluster.replica_file(0)), ..ReplicaFlags::default() };
     let url = ReplicaConfig::resolve(flags).expect("the replica runs with it").database?;
@@ -77,7 +80,11 @@ fn stored_case(cluster: &Cluster, replica: i32) -> Option<Vec<String>> {
 fn a_double_voter_is_quarantined_its_case_verifies_offline_and_the_owners_lift_it() {
     let mut adversary = Command::new(adversaries::program());
     let mut cluster = start();
-    assert_eq!(carry(&cluster, "replica set --respond on --quarantine 1d"), 3, "as many as sign a root");
+    assert_eq!(
+        carry(&cluster, "replica set --respond on --quarantine 1d"),
+        3,
+        "the threshold equals the root's owner threshold"
+    );
     cluster.kill(&[3]);
     adversary.arg("double-voter").arg("--config").arg(cluster.replica_file(3));
     cluster.put_in_place(3, adversary);
@@ -104,16 +111,16 @@ fn a_double_voter_is_quarantined_its_case_verifies_offline_and_the_owners_lift_i
     let mut changed = fs::read(cluster.folder().join("case.json")).expect("it was written");
     let middle = changed.len() / 2;
     changed[middle] ^= 1;
-    fs::write(cluster.folder().join("case.json"), changed).expect("the folder is ours");
+    fs::write(cluster.folder().join("case.json"), changed).expect("the directory is writable");
     told(&offline(&cluster, "replica verify case.json --root root.json"), 4);
     told(&run(&cluster, None, "replica show r4"), 2);
     let proposal = told(&run(&cluster, None, "cluster remove next.toml r3"), 0);
     assert_eq!(proposal["after"]["replicas"].as_array().map(Vec::len), Some(3));
 
-    // A restart loses no totals: with lower ones r2 would count against itself.
+    // A restart must preserve the conduct totals. Lower totals would count against r2.
     cluster.kill(&[2, 3]);
     cluster.restart(2);
-    let cycle = cluster.status(0).expect("it runs").cycle.number();
+    let cycle = cluster.status(0).expect("the replica is running").cycle.number();
     cluster.told("r0", "window_final", |told| {
         told["confirmed"] == true && told["cycle"].as_u64() > Some(cycle + 3)
     });
@@ -124,7 +131,7 @@ fn a_double_voter_is_quarantined_its_case_verifies_offline_and_the_owners_lift_i
     assert!(!cluster.events("r0", "conduct").iter().any(false_statements));
 }
 
-/// What f + 1 of its peers have counted of r1.
+/// Returns the value of one of r1's conduct counters, as confirmed by f + 1 of its peers.
 fn counted(cluster: &Cluster, counter: &str) -> u64 {
     told(&run(cluster, None, "replica show r1"), 0)["merged"][counter].as_u64().unwrap_or(0)
 }
@@ -134,12 +141,13 @@ fn spawn_drill(cluster: &Cluster, words: &str) -> Child {
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the command starts")
 }
 
-/// Drills r1 until the trouble shows, and gives the command that still runs. A drill that is refused or ends for a slow replica is tried again.
+/// Runs a drill on r1 until the injected fault is observable, and returns the running command. Retries if the
+/// drill is refused or aborted because of a slow replica.
 fn drill_until(cluster: &Cluster, trouble: &str, shows: impl Fn() -> bool) -> Child {
     let words = format!("drill {trouble} r1 --for 5m");
     let mut drill = spawn_drill(cluster, &words);
     cluster.eventually(trouble, || {
-        if drill.try_wait().expect("it is a child").is_some() {
+        if drill.try_wait().expect("the child process can be awaited").is_some() {
             drill = spawn_drill(cluster, &words);
         }
         let runs = cluster.status(1)?.drill.is_some_and(|report| !report.is_over);
@@ -154,7 +162,7 @@ fn each_drill_causes_its_trouble_and_ends_with_a_report() {
     let engine = cluster.engine();
     let refused = run(&cluster, Some(0), "drill stop-leader r1");
     told(&refused, 4);
-    let report = cluster.eventually("a drill that runs its time", || {
+    let report = cluster.eventually("a drill to run to completion", || {
         Some(run(&cluster, Some(1), "drill stop-leader r1 --for 3s")).filter(|output| output.status.success())
     });
     let report = told(&report, 0);
@@ -185,27 +193,27 @@ fn each_drill_causes_its_trouble_and_ends_with_a_report() {
     for (trouble, shows) in troubles {
         let drill = drill_until(&cluster, trouble, shows);
         processes::signal(drill.id(), Signal::INT);
-        drill.wait_with_output().expect("it is a child");
-        cluster.eventually("the trouble to end", || {
+        drill.wait_with_output().expect("the child process can be awaited");
+        cluster.eventually("the injected fault to clear", || {
             (cluster.status(1)?.drill?.is_over && !shows()).then_some(())
         });
     }
 
-    // Cut off from all, r1 still learns of the end.
+    // r1 detects that the drill was stopped, even while partitioned from all peers.
     let drill = drill_until(&cluster, "cut-links", || true);
     run(&cluster, Some(2), "drill end");
-    told(&drill.wait_with_output().expect("it is a child"), 3);
+    told(&drill.wait_with_output().expect("the child process can be awaited"), 3);
     cluster.eventually("the cut to end", || cluster.status(1)?.drill?.is_over.then_some(()));
 
-    // With r1 cut off and r3 dead there is no quorum that could end the drill.
+    // With r1 partitioned and r3 down, no quorum is left to stop the drill.
     let drill = drill_until(&cluster, "cut-links", || true);
     cluster.kill(&[3]);
-    let report = told(&drill.wait_with_output().expect("it is a child"), 3);
+    let report = told(&drill.wait_with_output().expect("the child process can be awaited"), 3);
     assert_eq!(report["end"]["why"], "failure", "{report}");
     drop(engine);
 }
 
-/// Makes, signs and hands in a standby root.
+/// Proposes, signs and submits a standby root.
 fn stand_by(cluster: &Cluster, protocol: &str, after: &str, propose: impl Fn(&str) -> Output) {
     let proposal =
         told(&propose(&format!("cluster propose {protocol}.toml --protocol {protocol} --standby")), 0);
@@ -232,9 +240,9 @@ fn the_protocol_follows_the_threat_level_where_the_owners_have_signed_in_advance
     cluster.kill(&[3]);
     let waiting = conduct(&cluster, "the level for PBFT", |it| it.threat.level.protocol() == Protocol::Pbft);
     assert_eq!((waiting.epoch.number(), waiting.standby.len()), (1, 2));
-    let margin = cluster.status(0).and_then(|status| status.margin).expect("it runs");
+    let margin = cluster.status(0).and_then(|status| status.margin).expect("the replica is running");
     assert!(margin.failures <= 0 && margin.missing.contains(&ReplicaIndex::new(3)), "{margin}");
-    // The epoch may end before the last operator hears of its request.
+    // The epoch may finish before the last operator's request is confirmed.
     (0..3).for_each(|operator| drop(run(&cluster, Some(operator), "replica set --switch on")));
     conduct(&cluster, "the second epoch", |it| it.epoch.number() >= 2);
     cluster.restart(3);

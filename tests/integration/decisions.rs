@@ -1,9 +1,9 @@
-//! The recorded incident through the whole decision path, without a network: four monitors, their reports, four
-//! control cycles behind one log, the demo's policy. What is asserted is in event time, seconds after the
-//! recording's first request.
+//! Replays a recorded incident through the whole decision path without a network: four monitors, their
+//! reports, four control cycles that share one log, and the demo policy. Assertions use event time, in
+//! seconds since the recording's first request.
 //!
-//! The recording is real: at 120 s a harmless burst, at 309.1 s a backlog of 37 in a pool of 3 slots, from 800 s
-//! to 860 s a stopped scheduler, at 1010.7 s the end of it all.
+//! The recording is real. It has a harmless burst at 120 s, a backlog of 37 in a pool of 3 slots at 309.1 s,
+//! and a stopped scheduler from 800 s to 860 s. It stops at 1010.7 s.
 
 use std::{path::Path, sync::Arc};
 
@@ -32,14 +32,14 @@ use quorate_types::{
 
 const REPLICAS: u16 = 4;
 
-/// What one run decided. Times are milliseconds after the recording's first request.
+/// The plans and findings of one run. Times are milliseconds since the recording's first request.
 #[derive(Debug, Default, PartialEq)]
 struct Decisions {
-    /// Each logged plan, with when it was issued, and its exact bytes.
+    /// Each logged plan, with its issue time.
     plans: Vec<(u64, Plan)>,
-    /// Each finding: its policy's place in the genesis, what it is, and when its window closed.
+    /// Each finding as its policy's index in the genesis, its symptom, and the close time of its window.
     findings: Vec<(Option<usize>, Symptom, u64)>,
-    /// What the plans of each cycle that planned were derived from.
+    /// The evidence bundle of each cycle that produced plans.
     bundles: Vec<Arc<[u8]>>,
 }
 
@@ -49,7 +49,7 @@ impl Decisions {
         found.map(|(_, _, close)| *close).collect()
     }
 
-    /// What does not name anything: when, from which state to which, and why.
+    /// Returns the decisions without any names: their times, state transitions and reasons.
     fn nameless(&self) -> impl PartialEq + std::fmt::Debug + use<> {
         let plans: Vec<_> = self
             .plans
@@ -60,7 +60,7 @@ impl Decisions {
     }
 }
 
-/// What was posted, and when, in milliseconds since 1970.
+/// The posted batches with their arrival times, in Unix milliseconds.
 struct Telemetry {
     first: UnixMillis,
     arrivals: Vec<(UnixMillis, Batch)>,
@@ -92,7 +92,7 @@ fn telemetry(requests: &[RecordedRequest]) -> Telemetry {
     Telemetry { first, arrivals }
 }
 
-/// The demo's policy.
+/// Returns the genesis for the demo policy.
 fn genesis() -> Genesis {
     genesis_of(include_str!("../../examples/policies/airflow.toml"))
 }
@@ -108,7 +108,7 @@ fn genesis_of(text: &str) -> Genesis {
     file.genesis(&completion).expect("every target is complete")
 }
 
-/// A small generator (SplitMix64), so that a seed names an order of arrivals for ever.
+/// A small random number generator (SplitMix64), so that a seed always yields the same arrival order.
 struct Random(u64);
 
 impl Random {
@@ -127,14 +127,15 @@ impl Random {
     }
 }
 
-/// The order in which things reach each replica and the log: as recorded, or as a seed says.
+/// The order in which inputs reach each replica and the log: as recorded, or shuffled with a seed.
 enum Order {
     AsRecorded,
     Shuffled(Random),
 }
 
 impl Order {
-    /// The points of these batches in another order and cut into other batches.
+    /// Shuffles the points of these batches and splits them into new batches, unless the order is as
+    /// recorded.
     fn of_arrivals(&mut self, batches: &[&Batch]) -> Vec<Batch> {
         let Self::Shuffled(random) = self else {
             return batches.iter().copied().cloned().collect();
@@ -154,7 +155,7 @@ impl Order {
         cut
     }
 
-    /// Commands in another order and cut into other blocks.
+    /// Shuffles the commands and splits them into blocks, unless the order is as recorded.
     fn of_commands(&mut self, mut commands: Vec<EncodedCommand>) -> Vec<Vec<EncodedCommand>> {
         let Self::Shuffled(random) = self else {
             return vec![commands];
@@ -171,14 +172,14 @@ impl Order {
     }
 }
 
-/// Four replicas behind one log that the test orders.
+/// Four in-process replicas that share one log, which the test orders.
 struct Cluster {
     cycles: Vec<Cycle>,
     monitors: Vec<Monitor>,
     tip: QuorumCertificate,
     submitted: Vec<EncodedCommand>,
     endorsements: Vec<(ReplicaIndex, Endorsement)>,
-    /// What each replica decided.
+    /// The decisions of each replica.
     decisions: Vec<Decisions>,
     first: UnixMillis,
     order: Order,
@@ -216,14 +217,15 @@ impl Cluster {
         }
     }
 
-    /// Every replica takes what arrived, closes the window and reports it; then all that follows from it.
+    /// Makes every replica ingest the batches, close the window and report it. Then processes all resulting
+    /// commands.
     fn window(&mut self, window: WindowIndex, arrived: &[&Batch], now: UnixMillis) {
         for place in 0..self.cycles.len() {
             for batch in self.order.of_arrivals(arrived) {
                 self.monitors[place].ingest(&batch, now);
             }
             let closed = self.monitors[place].close(window).expect("windows are closed in order");
-            // Clocks differ a little.
+            // Simulate a small clock skew.
             let signed_at = now.plus(Millis::new(7 * place as u64));
             self.cycles[place].report(window, closed.summary, &closed.unseen, signed_at);
         }
@@ -236,7 +238,7 @@ impl Cluster {
         self.settle();
     }
 
-    /// Orders what was submitted and delivers what was endorsed, until nothing is left to do.
+    /// Commits submitted commands and delivers endorsements until none are left.
     fn settle(&mut self) {
         loop {
             self.collect();
@@ -308,7 +310,7 @@ fn note(decisions: &mut Decisions, change: Change, genesis: &Genesis, first: Uni
     }
 }
 
-/// Everything that the four replicas decide over the telemetry; they must agree.
+/// Runs four replicas over the telemetry, asserts that they agree, and returns their decisions.
 fn decide(telemetry: &Telemetry, genesis: &Genesis, order: Order) -> Decisions {
     let parameters = &genesis.parameters;
     let mut cluster = Cluster::new(genesis, telemetry.first, order);
@@ -345,10 +347,19 @@ fn the_incident_raises_the_pool_once_and_the_silent_scheduler_is_only_found() {
     let silent = decisions.closes_of(Symptom::Absence);
     let (incident, end): (Vec<u64>, Vec<u64>) = silent.into_iter().partition(|close| *close < 1_000_000);
     let (first, last) = incident.first().zip(incident.last()).expect("the scheduler was silent");
-    assert!((815_000..=835_000).contains(first), "found when it has been silent for a while, at {first} ms");
-    assert!((850_000..=875_000).contains(last), "until it was back, at {last} ms");
-    assert!(end.iter().all(|close| *close > 1_020_000), "and again when all of it ended: {end:?}");
-    assert!(incident.len() >= 3, "as long as it lasts: {incident:?}");
+    assert!(
+        (815_000..=835_000).contains(first),
+        "the first finding follows a period of silence, but was at {first} ms"
+    );
+    assert!(
+        (850_000..=875_000).contains(last),
+        "findings stop when the scheduler recovers, but the last was at {last} ms"
+    );
+    assert!(
+        end.iter().all(|close| *close > 1_020_000),
+        "later findings only follow the end of the recording: {end:?}"
+    );
+    assert!(incident.len() >= 3, "findings repeat throughout the outage: {incident:?}");
 
     let backlog = decisions.closes_of(Symptom::Threshold);
     assert!(backlog.iter().all(|close| (309_100..530_000).contains(close)), "one incident: {backlog:?}");
@@ -357,11 +368,12 @@ fn the_incident_raises_the_pool_once_and_the_silent_scheduler_is_only_found() {
     }
 }
 
-/// Runs `quorate plan` in a folder with these files and nothing else: no network, no database, no configuration.
+/// Runs `quorate plan` in a directory that contains only these files, with no network, database or
+/// configuration.
 fn quorate_plan(files: &[(&str, &[u8])], arguments: &[&str]) -> std::process::Output {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     for (name, bytes) in files {
-        std::fs::write(folder.path().join(name), bytes).expect("the folder is writable");
+        std::fs::write(folder.path().join(name), bytes).expect("the directory is writable");
     }
     let mut quorate = std::process::Command::new(env!("CARGO_BIN_EXE_quorate"));
     quorate.env_clear().current_dir(folder.path()).arg("plan").args(arguments);
@@ -374,7 +386,8 @@ fn envelope(plan: &Plan) -> Vec<u8> {
     Envelope::new(PLAN_TYPE, body, vec![signature]).to_json()
 }
 
-/// The workers of a Temporal task queue that fall behind, by the example's policy; the recording is too short for its hold times.
+/// Runs the example policy on a Temporal task queue whose workers fall behind. The policy's hold times are
+/// set to zero, because the recording is too short for them.
 #[test]
 fn activities_that_wait_get_more_workers() {
     let text = include_str!("../../examples/policies/temporal.toml");
@@ -390,7 +403,7 @@ fn activities_that_wait_get_more_workers() {
 
 #[test]
 fn every_plan_is_computed_again_and_explained_from_its_bundle_in_an_empty_folder() {
-    // Plans may follow each other in every window, so that there are several.
+    // Allow a plan in every window, so that there are several.
     let mut genesis = genesis();
     for target in &mut genesis.targets {
         (target.cooldown, target.plans_per_hour) = (Millis::ZERO, 600);
@@ -398,11 +411,11 @@ fn every_plan_is_computed_again_and_explained_from_its_bundle_in_an_empty_folder
     for action in genesis.policies.iter_mut().filter_map(|policy| policy.action.as_mut()) {
         action.cooldown = Millis::ZERO;
     }
-    // One on trial advises on the same target in the same cycles.
+    // Add a shadow-mode policy that gives advice for the same target in the same cycles.
     let acting = genesis.policies.iter().find(|policy| policy.name == "extract-backlog");
     let mut on_trial = acting.expect("it is there").clone();
     on_trial.name = "on-trial".to_owned();
-    on_trial.action.as_mut().expect("it acts").controls.mode = Mode::Shadow;
+    on_trial.action.as_mut().expect("the policy has an action").controls.mode = Mode::Shadow;
     genesis.policies.insert(0, on_trial);
     let decisions = decide(&telemetry(&recorded()), &genesis, Order::AsRecorded);
     assert!(!decisions.plans.is_empty());
@@ -470,7 +483,7 @@ fn the_order_and_batching_of_arrivals_change_no_plan_byte() {
     }
 }
 
-/// Another name for anything, of which nothing of the old one is left.
+/// Returns a hashed name that retains nothing of the original.
 fn renamed(name: &str) -> String {
     format!("x{}", &Digest::of(name.as_bytes()).to_string()[..12])
 }
@@ -527,7 +540,7 @@ fn a_copy_with_other_names_at_another_time_gives_the_same_decisions() {
     assert_eq!(of_copy.nameless(), original.nameless());
     assert_eq!(of_copy.plans[0].1.target.as_str(), renamed("airflow/extract_pool"));
 
-    // Windows are cut elsewhere now, so decisions may fall a window earlier or later, and no more.
+    // The window boundaries are now shifted, so decisions may move by at most one window.
     for odd in [1_700, 8_800] {
         let copy = telemetry(&renamed_requests(&requests, whole_windows.plus(Millis::new(odd))));
         let of_copy = decide(&copy, &other_names, Order::AsRecorded);

@@ -1,8 +1,8 @@
-//! `quorate dev` as a tool that people run daily: committees of any size, folders of every kind, databases of one's
-//! own, and kills at any moment.
+//! Tests everyday use of `quorate dev`: committees of any size, data directories in any state, user-provided
+//! databases, and kills at any moment.
 //!
-//! Real processes. Invariant: a moment to kill at is drawn, everything else is waited for by
-//! its condition.
+//! These tests run real processes. Invariant: only the time of a kill is random. All other waits are for
+//! conditions.
 
 use std::{
     collections::BTreeSet,
@@ -23,22 +23,22 @@ use quorate_documents::root::VerifiedRoot;
 use quorate_types::{CommitteeSize, ReplicaIndex, SecretKey};
 use sqlx::{Connection as _, PgConnection};
 
-/// A backlog that breaks the example policy's threshold of 20.
+/// A backlog that exceeds the example policy's threshold of 20.
 const BACKLOG: i64 = 30;
 
 fn flags(words: &[&str]) -> Vec<String> {
     words.iter().map(|word| (*word).to_owned()).collect()
 }
 
-/// From the first window to the receipt.
+/// Runs a cluster of the given size through a full control cycle, from the first window to the receipt.
 fn goes_all_the_way(replicas: usize) {
-    let size = CommitteeSize::new(replicas).expect("it is a committee");
+    let size = CommitteeSize::new(replicas).expect("a valid committee size");
     let mut cluster = Cluster::start(&Options { replicas: Some(replicas), ..Options::default() });
     let engine = cluster.engine();
     cluster.told("r0", "window_final", |told| told["series"] != 0 && told["reports"] == replicas);
     engine.wait_for_slots(BACKLOG);
     let logged = cluster.told("r0", "plan_logged", |_| true);
-    let signers = logged["signers"].as_array().expect("they are listed");
+    let signers = logged["signers"].as_array().expect("the signers are listed");
     assert!(signers.len() >= size.quorum(), "{signers:?} of {replicas}");
     cluster.told(AGENT, "applied", |applied| applied["seq"] == logged["cycle"]);
     let last = format!("r{}", replicas - 1);
@@ -50,11 +50,12 @@ fn goes_all_the_way(replicas: usize) {
     assert_eq!(processes::naming(cluster.folder()), Vec::<String>::new(), "nothing is left");
 }
 
-/// The largest committee that it starts: as many processes as two cores bear, so it only has to close windows.
+/// This is the largest committee that `quorate dev` starts. It saturates two CPU cores, so the test only
+/// requires it to close windows.
 #[test]
 fn thirteen_replicas_start_and_agree() {
     let more = flags(&["--no-agents"]);
-    // One engine posts to all of them in turn: on a busy machine that takes longer than a short window.
+    // One engine posts to each replica in turn, which on a busy machine takes longer than a short window.
     let speed = Some("4");
     let mut cluster = Cluster::start(&Options { replicas: Some(13), speed, more, ..Options::default() });
     let engine = cluster.engine();
@@ -74,7 +75,7 @@ fn seven_replicas_go_all_the_way() {
     goes_all_the_way(7);
 }
 
-/// Numbers that look drawn and are the same in every run (splitmix64).
+/// A deterministic pseudorandom number generator (SplitMix64).
 struct Draw(u64);
 
 impl Draw {
@@ -86,16 +87,16 @@ impl Draw {
     }
 }
 
-/// The process of the folder's private Postgres, by the file that it keeps.
+/// Returns the PID of the directory's private Postgres, read from `postmaster.pid`.
 fn postmaster(folder: &Path) -> Option<u32> {
     let text = fs::read_to_string(folder.join("postgres/cluster/postmaster.pid")).ok()?;
     text.lines().next()?.trim().parse().ok()
 }
 
-/// Who is killed: the parent of all, or one of its children first.
+/// The process to kill first: `quorate dev` itself or one of its children.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Victim {
-    /// While it starts or founds.
+    /// `quorate dev`, while it starts or creates the cluster.
     Starting,
     Dev,
     Replica,
@@ -103,7 +104,7 @@ enum Victim {
     Postgres,
 }
 
-/// Kills a process of the cluster, and then `quorate dev` itself, without a warning.
+/// Sends SIGKILL to a process of the cluster, and then to `quorate dev` itself.
 fn kill(folder: &Path, dev: &mut std::process::Child, victim: Victim) {
     let named = |name: &str| {
         let ready: serde_json::Value = serde_json::from_slice(&fs::read(folder.join(READY)).ok()?).ok()?;
@@ -118,11 +119,14 @@ fn kill(folder: &Path, dev: &mut std::process::Child, victim: Victim) {
     if let Some(pid) = pid {
         processes::signal(pid, Signal::KILL);
         let told = || fs::read_to_string(folder.join("dev.out")).unwrap_or_default().contains(" ended (");
-        assert!(poll(|| told().then_some(())).is_some(), "{victim:?} ended and nobody says so");
-        assert!(dev.try_wait().expect("it is a child").is_none(), "the others go on without {victim:?}");
+        assert!(poll(|| told().then_some(())).is_some(), "the exit of {victim:?} was not reported");
+        assert!(
+            dev.try_wait().expect("the child process can be awaited").is_none(),
+            "the other processes keep running without {victim:?}"
+        );
     }
-    dev.kill().expect("it is ours");
-    dev.wait().expect("it is ours");
+    dev.kill().expect("the child process can be killed");
+    dev.wait().expect("the child process can be awaited");
 }
 
 #[test]
@@ -141,9 +145,9 @@ fn killed_ten_times_at_any_moment_a_cluster_is_still_itself() {
             let is_ready = || folder.path().join(READY).exists().then_some(());
             assert!(poll(is_ready).is_some(), "{}", text(folder.path(), "dev.err"));
         }
-        // The moment of the end is what is drawn.
+        // Kill after a random delay.
         std::thread::sleep(Duration::from_millis(draw.below(2_500)));
-        let ended = dev.try_wait().expect("it is a child");
+        let ended = dev.try_wait().expect("the child process can be awaited");
         assert!(ended.is_none(), "{victim:?}: {}", text(folder.path(), "dev.err"));
         kill(folder.path(), &mut dev, victim);
         let root = fs::read(folder.path().join("root.json")).ok();
@@ -154,14 +158,14 @@ fn killed_ten_times_at_any_moment_a_cluster_is_still_itself() {
     let mut cluster = Cluster::start_in(turn, folder, 4, &[]);
     let engine = cluster.engine();
     engine.wait_for_slots(BACKLOG);
-    let root = VerifiedRoot::first(&first_root.expect("it was founded")).expect("it is whole");
+    let root = VerifiedRoot::first(&first_root.expect("the cluster was created")).expect("the root is valid");
     cluster.told(AGENT, "applied", |_| true);
-    let before = cluster.status(0).expect("it runs");
+    let before = cluster.status(0).expect("the replica is running");
     assert_eq!(before.cluster, root.committee().cluster());
     processes::signal(cluster.dev(), Signal::KILL);
     cluster.ended();
     cluster.resume();
-    cluster.eventually("heights to go on at every replica", || {
+    cluster.eventually("heights to advance at every replica", || {
         let goes_on = |place| {
             let now = cluster.status(place)?;
             (now.height > before.height && now.agreed_time_ms > before.agreed_time_ms).then_some(())
@@ -180,41 +184,47 @@ fn what_an_earlier_start_left_behind_stops_no_later_one() {
     let (turn, folder) = (turn(), folder());
     let write = |name: &str, text: &str, mode: u32| {
         let path = folder.path().join(name);
-        fs::create_dir_all(path.parent().expect("it lies in the folder")).expect("it is ours");
-        fs::write(&path, text).expect("it is ours");
-        fs::set_permissions(&path, Permissions::from_mode(mode)).expect("it is ours");
+        fs::create_dir_all(path.parent().expect("the path has a parent directory"))
+            .expect("the test has write access");
+        fs::write(&path, text).expect("the test has write access");
+        fs::set_permissions(&path, Permissions::from_mode(mode)).expect("the test has write access");
     };
-    // A founding that was cut off after the first key, in the middle of the second, and in the database's making.
+    // Simulate a bootstrap that was interrupted after the first key, while writing the second key, and while
+    // creating the database.
     let key = SecretKey::from_seed(&[7; 32]);
     write("replicas/r0/replica.key", &"07".repeat(32), 0o600);
     write("owners/owner-0.key.new", "0707", 0o600);
     write("lock", "what a dead process wrote", 0o644);
-    fs::create_dir_all(folder.path().join("postgres/cluster.unfinished/base")).expect("it is ours");
-    fs::set_permissions(folder.path().join("postgres"), Permissions::from_mode(0o711)).expect("it is ours");
+    fs::create_dir_all(folder.path().join("postgres/cluster.unfinished/base"))
+        .expect("the test has write access");
+    fs::set_permissions(folder.path().join("postgres"), Permissions::from_mode(0o711))
+        .expect("the test has write access");
 
     let mut arguments = flags(&["--replicas", "1", "--no-agents"]);
     arguments.extend(port_flags(1));
     let mut cluster = Cluster::start_in(turn, folder, 1, &arguments);
-    let root = VerifiedRoot::first(cluster.text("root.json").as_bytes()).expect("it is whole");
+    let root = VerifiedRoot::first(cluster.text("root.json").as_bytes()).expect("the root is valid");
     assert_eq!(root.committee().place_of(&key.public()).map(ReplicaIndex::place), Some(0));
 
-    // Postgres and all its traces are there, and its number belongs to something else by now.
+    // Leave stale Postgres lock files whose PID now belongs to another process.
     processes::signal(cluster.dev(), Signal::KILL);
     cluster.ended();
     let pid_file = cluster.folder().join("postgres/cluster/postmaster.pid");
     cluster.eventually("Postgres to end", || (!pid_file.exists()).then_some(()));
     for left in ["postgres/cluster/postmaster.pid", "postgres/socket/.s.PGSQL.5432.lock"] {
         let path = cluster.folder().join(left);
-        fs::create_dir_all(path.parent().expect("it lies in the folder")).expect("it is ours");
-        fs::write(&path, format!("{}\n", std::process::id())).expect("it is ours");
+        fs::create_dir_all(path.parent().expect("the path has a parent directory"))
+            .expect("the test has write access");
+        fs::write(&path, format!("{}\n", std::process::id())).expect("the test has write access");
     }
     cluster.resume_with(&flags(&["--no-agents"]));
 
-    // Asked once it ends in order, which takes as long as the longest child; asked twice, at once.
+    // One SIGINT starts a graceful shutdown, which waits for the slowest child. A second one exits
+    // immediately.
     let all = cluster.processes();
     processes::signal(cluster.replica_process(0), Signal::STOP);
     processes::signal(cluster.dev(), Signal::INT);
-    cluster.eventually("the ending to begin", || {
+    cluster.eventually("the shutdown to start", || {
         cluster.text("dev.out").contains("stopping replicas").then_some(())
     });
     processes::signal(cluster.dev(), Signal::INT);
@@ -227,14 +237,15 @@ fn text(folder: &Path, name: &str) -> String {
     fs::read_to_string(folder.join(name)).unwrap_or_default()
 }
 
-/// Runs `quorate dev` that is refused; it holds nobody up.
+/// Runs a `quorate dev` that is expected to fail, and returns its exit code and standard error. It needs no
+/// cluster permit.
 fn refused(folder: &Path, arguments: &[String]) -> (Option<i32>, String) {
     let output: Output =
         quorate().args(["dev", "--data-dir"]).arg(folder).args(arguments).output().expect("it starts");
     (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
-/// What becomes of a file's text; `None` when the file goes.
+/// An edit to a file's text. It returns `None` to delete the file.
 type Change<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 #[test]
@@ -244,7 +255,7 @@ fn a_folder_that_is_not_as_it_was_founded_is_refused_with_what_to_do() {
     cluster.end();
     let other_key = format!("{}\n", "09".repeat(32));
     let version = |text: &str| text.replace("\"version\": 2", "\"version\": 1");
-    // The relay's port would be one of the second replica's.
+    // Move the relay's port too, because it would clash with a port of the second replica.
     let larger = |text: &str| {
         let mut plan: serde_json::Value = serde_json::from_str(text).expect("it is JSON");
         (plan["replicas"], plan["otlp_port"]) = (2.into(), 1024.into());
@@ -271,16 +282,16 @@ fn a_folder_that_is_not_as_it_was_founded_is_refused_with_what_to_do() {
         let path = cluster.folder().join(name);
         let before = fs::read_to_string(&path).expect("it is there");
         match change(&before) {
-            Some(after) => fs::write(&path, after).expect("it is ours"),
-            None => fs::remove_file(&path).expect("it is ours"),
+            Some(after) => fs::write(&path, after).expect("the test has write access"),
+            None => fs::remove_file(&path).expect("the test has write access"),
         }
         let (code, told) = refused(cluster.folder(), &[]);
         let expected = if *words == "genesis.toml:" { 78 } else { 4 };
         assert_eq!(code, Some(expected), "{name}: {told}");
         assert!(told.starts_with("quorate: ") && told.contains(words), "{name}: {words:?} is not in {told}");
-        fs::write(&path, before).expect("it is ours");
+        fs::write(&path, before).expect("the test has write access");
         if name.ends_with(".key") {
-            fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("it is ours");
+            fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("the test has write access");
         }
     }
     for (more, words) in [
@@ -292,7 +303,7 @@ fn a_folder_that_is_not_as_it_was_founded_is_refused_with_what_to_do() {
         assert_eq!((code, told.contains(words)), (Some(2), true), "{told}");
     }
     assert_eq!(processes::naming(cluster.folder()), Vec::<String>::new(), "nothing was started");
-    // Everything is as it was again.
+    // All files are restored, so the cluster starts again.
     cluster.resume();
     cluster.end();
 }
@@ -300,7 +311,7 @@ fn a_folder_that_is_not_as_it_was_founded_is_refused_with_what_to_do() {
 #[test]
 fn databases_of_ones_own_are_made_kept_and_not_shared() {
     let runtime =
-        tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("there are threads");
+        tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime can be created");
     let server = runtime.block_on(PrivatePostgres::temporary()).expect("a private Postgres starts");
     let admin = server.url("postgres");
     runtime.block_on(async {

@@ -1,5 +1,5 @@
-//! Documents of any shape: what is accepted, and everything else that is refused, by all three verifiers that
-//! this repository ships: the library, `quorate verify` and `examples/verify.py`, which shares no code with them.
+//! Tests which documents are accepted and rejected by the three verifiers in this repository: the library,
+//! `quorate verify`, and `examples/verify.py`, which shares no code with the other two.
 
 mod crafted;
 mod later_roots;

@@ -1,6 +1,7 @@
-//! Who takes part changes while a cluster runs, with real processes: parties who follow docs/deploy.md, and a whole cluster under load.
+//! Tests membership changes in a running cluster of real processes, both with parties that follow
+//! docs/deploy.md and with a whole cluster under load.
 //!
-//! Invariant: every wait is for a condition, none is for a time.
+//! Invariant: tests wait for conditions, never for a fixed time.
 
 mod bad_days;
 mod drafts;
@@ -29,10 +30,10 @@ use quorate_types::{Epoch, Height, Protocol};
 use serde_json::Value;
 use sqlx::{Connection as _, PgConnection};
 
-/// A backlog that breaks the example policy's threshold of 20.
+/// A backlog that exceeds the example policy's threshold of 20.
 const BACKLOG: i64 = 30;
 
-/// The parties' next root on its way.
+/// The files of one epoch change: the draft, the previous root and the next root.
 struct Change {
     draft: PathBuf,
     before: PathBuf,
@@ -40,7 +41,7 @@ struct Change {
 }
 
 impl Change {
-    /// The root of this epoch.
+    /// Returns the file paths for the change to `epoch`.
     fn to(cluster: &Cluster, epoch: u64) -> Self {
         let file = |name: String| cluster.folder.path().join(name);
         let before = if epoch == 2 { "root.json".to_owned() } else { format!("root-{}.json", epoch - 1) };
@@ -51,7 +52,7 @@ impl Change {
         }
     }
 
-    /// A command of the guide, with these files.
+    /// Substitutes this change's file names into a command from the deployment guide.
     fn typed(&self, command: &str) -> String {
         let name = |file: &PathBuf| file.file_name().expect("it has a name").to_string_lossy().into_owned();
         let command =
@@ -59,26 +60,28 @@ impl Change {
         command.replace("--after root.json", &format!("--after {}", name(&self.before)))
     }
 
-    /// Runs a command of the guide at a party.
+    /// Runs a command from the deployment guide in one party's directory.
     fn at(&self, cluster: &Cluster, place: usize, command: &str) -> String {
         let shared = [&self.draft, &self.before, &self.next];
         asking(&cluster.http[..REPLICAS - 1], &cluster.layout.replica(place), &shared, &self.typed(command))
     }
 
-    /// Three owners compare the fingerprint and sign; one submits.
+    /// Has three owners check the fingerprint and sign the root, and one of them submit it.
     fn sign_and_submit(&self, cluster: &Cluster) {
         let said = self.at(cluster, 0, "cluster propose next.toml");
-        let fingerprint = said.lines().last().and_then(|line| line.split_once(": ")).expect("it is told").1;
+        let fingerprint =
+            said.lines().last().and_then(|line| line.split_once(": ")).expect("the fingerprint is printed").1;
         let commands = guide("7. The next root", &[("FINGERPRINT", &fingerprint.replace(' ', ""))]);
         (0..3).for_each(|place| drop(self.at(cluster, place, &commands[0])));
         self.at(cluster, 1, &commands[1]);
     }
 }
 
-/// Makes a replica's folder by the guide, and starts it.
+/// Sets up a new replica's directory as the deployment guide describes, and starts the replica.
 fn start_new(cluster: &mut Cluster, change: &Change, place: usize) {
     let (home, http) = (cluster.layout.replica(place), cluster.http[place]);
-    fs::copy(cluster.layout.replica(0).join("genesis.toml"), home.join("genesis.toml")).expect("it is ours");
+    fs::copy(cluster.layout.replica(0).join("genesis.toml"), home.join("genesis.toml"))
+        .expect("the test has write access");
     let root = cluster.folder.path().join("root.json");
     let join = change.typed(&guide("8. Start it", &[])[0]);
     at(&home, &[&root, &change.next], &format!("{join} --http {http}"));
@@ -121,7 +124,7 @@ fn four_parties_found_a_cluster_without_another_ones_secret_and_change_who_takes
     let served = cluster.eventually("a plan at r4", || cluster.newest_plan(4));
     cluster.eventually("the others to serve it", || cluster.newest_plan(0).filter(|other| *other == served));
 
-    // The last one's machine is lost, and another takes its place.
+    // The last party's machine is lost and is replaced by a new one.
     cluster.kill(3);
     let change = Change::to(&cluster, 3);
     let (home, peer) = (cluster.layout.replica(5), address(port + 2).to_string());
@@ -134,11 +137,11 @@ fn four_parties_found_a_cluster_without_another_ones_secret_and_change_who_takes
     change.sign_and_submit(&cluster);
     start_new(&mut cluster, &change, 5);
     [0, 1, 2, 4, 5].into_iter().for_each(|place| epoch(&cluster, place, 3));
-    assert_eq!(cluster.status(5).expect("it runs").replica, "r3");
+    assert_eq!(cluster.status(5).expect("the replica is running").replica, "r3");
 
-    // Who was away learns that it has left, though nobody told it.
+    // The replica that was down detects by itself that it has been removed.
     cluster.start_without_waiting(3);
-    let ended = poll(|| cluster.ended(3)).expect("it ends by itself");
+    let ended = poll(|| cluster.ended(3)).expect("the replica exits by itself");
     assert!(ended.success(), "{ended}");
     engine.wait_for_slots(2 * BACKLOG);
     let newest = cluster
@@ -149,7 +152,8 @@ fn four_parties_found_a_cluster_without_another_ones_secret_and_change_who_takes
     cluster.eventually("a plan after the loss", || cluster.newest_plan(1).filter(|newer| *newer != newest));
 }
 
-/// Two of five machines are gone for good, so four are not there any more. One gets another in its place.
+/// Recovers after two of five machines are lost for good, which leaves fewer than the quorum of four. One of
+/// them is replaced.
 fn go_on_after_a_lost_quorum(cluster: &mut Cluster, port: u16) {
     [2, 5].into_iter().for_each(|place| cluster.kill(place));
     let change = Change::to(cluster, 4);
@@ -158,7 +162,7 @@ fn go_on_after_a_lost_quorum(cluster: &mut Cluster, port: u16) {
         cluster.kill(place);
         at(&cluster.layout.replica(place), &[&change.draft], &change.typed(&close));
         cluster.start(place);
-        cluster.eventually("the closed epoch to be told", || {
+        cluster.eventually("the replica to report the closed epoch", || {
             let reasons = cluster.status(place)?.not_ready;
             reasons.into_iter().find(|why| why.reason == NotReadyReason::EpochClosed)
         });
@@ -174,8 +178,8 @@ fn go_on_after_a_lost_quorum(cluster: &mut Cluster, port: u16) {
     start_new(cluster, &change, 6);
     [0, 1, 4, 6].into_iter().for_each(|place| epoch(cluster, place, 4));
 
-    // A stop may be among what was lost, so the owner decides.
-    let status = cluster.status(6).expect("it runs");
+    // The lost blocks may have contained a stop request, so targets are held until their owner resumes them.
+    let status = cluster.status(6).expect("the replica is running");
     assert!(status.cycle.number() > 1 << 32, "{}", status.cycle);
     assert!(status.targets.iter().all(|target| target.mode == Mode::Hold), "{:?}", status.targets);
     let root = cluster.folder.path().join("root.json");
@@ -200,21 +204,23 @@ fn move_to(cluster: &Cluster, next: u64, protocol: &str) {
     let change = Change::to(cluster, next);
     let propose = change.typed(&format!("cluster propose next.toml --protocol {protocol}"));
     asking(&cluster.http, cluster.folder.path(), &[], &propose);
-    assert!(submit_the_same(cluster, &change).wait().expect("it is a child").success());
+    assert!(submit_the_same(cluster, &change).wait().expect("the child process can be awaited").success());
     (0..REPLICAS).for_each(|place| epoch(cluster, place, next));
 }
 
-/// Owners sign a root with which everything stays as it is, and one of them submits it; the process that does.
+/// Has the owners sign an unchanged root and submit it. Returns the submitting process.
 fn submit_the_same(cluster: &Cluster, change: &Change) -> Child {
     submit_to(&cluster.http, cluster, change)
 }
 
-/// The same at these replicas, with the draft as it is.
+/// Has the owners sign the current draft and submit it to the replicas at `http`. Returns the submitting
+/// process.
 fn submit_to(http: &[SocketAddr], cluster: &Cluster, change: &Change) -> Child {
     let home = cluster.folder.path();
     let run = |command: &str| asking(http, home, &[], &change.typed(command));
     let said = run("cluster propose next.toml");
-    let fingerprint = said.lines().last().and_then(|line| line.split_once(": ")).expect("it is told").1;
+    let fingerprint =
+        said.lines().last().and_then(|line| line.split_once(": ")).expect("the fingerprint is printed").1;
     for place in 0..3 {
         let (key, fingerprint) = (cluster.layout.owner_key(place), fingerprint.replace(' ', ""));
         run(&format!(
@@ -231,7 +237,7 @@ fn submit_to(http: &[SocketAddr], cluster: &Cluster, change: &Change) -> Child {
 #[test]
 fn replicas_that_are_killed_while_an_epoch_ends_go_on_in_the_next() {
     let switches = env::var("QUORATE_SWITCHES").map_or(3, |count| count.parse().expect("it is a number"));
-    // The first switch brings newer rules, too.
+    // The first epoch change also upgrades the rules.
     let mut cluster = Cluster::found_by(Rules::One, &[const { None }; REPLICAS]);
     fs::copy(cluster.layout.root(), cluster.folder.path().join("root.json"))
         .expect("the directory is writable");
@@ -244,21 +250,21 @@ fn replicas_that_are_killed_while_an_epoch_ends_go_on_in_the_next() {
         let propose = change.typed(&format!("cluster propose next.toml --protocol {protocol}"));
         asking(&cluster.http, cluster.folder.path(), &[], &propose);
         let mut submit = submit_the_same(&cluster, &change);
-        // Any moment will do, and each is another one.
+        // Kill at a different, arbitrary moment in each round.
         thread::sleep(Duration::from_millis(next * 97 % 600));
         let victims = (0..REPLICAS).cycle().skip(switch % REPLICAS).take(1 + switch % REPLICAS);
         let victims: Vec<usize> = victims.collect();
         victims.iter().for_each(|place| cluster.kill(*place));
         victims.iter().for_each(|place| cluster.start_without_waiting(*place));
-        let _ended = submit.wait().expect("it is a child");
+        let _ended = submit.wait().expect("the child process can be awaited");
         let again = change.typed("cluster submit root-2.json");
-        cluster.eventually("a replica to take it", || cluster.status(victims[0]));
+        cluster.eventually("a restarted replica to respond", || cluster.status(victims[0]));
         asking(&cluster.http, cluster.folder.path(), &[], &again);
         (0..REPLICAS).for_each(|place| epoch(&cluster, place, next));
         let shown = asking(&cluster.http, cluster.folder.path(), &[], "cluster show");
         assert!(shown.contains(&format!("agree by {protocol}")), "{shown}");
     }
-    let series = http::get(cluster.http[0], "/v1/series").expect("it runs");
+    let series = http::get(cluster.http[0], "/v1/series").expect("the replica is running");
     assert_eq!(serde_json::from_slice::<Value>(&series).expect("it is JSON")["rules"], 2);
     let above = cluster.checkpoints(0, 1);
     (1..REPLICAS).for_each(|place| cluster.agree_above(0, place, above));
@@ -281,12 +287,15 @@ fn a_cluster_moves_to_rules_3_only_on_request_and_past_old_agents_only_by_force(
 
     // An agent of the first release polls f + 1 replicas.
     for address in &cluster.http[..2] {
-        http::get(*address, "/v1/heads?shard=0&after=0&wait=0").expect("it runs");
+        http::get(*address, "/v1/heads?shard=0&after=0&wait=0").expect("the replica is running");
     }
-    assert_eq!(submit_the_same(&cluster, &change).wait().expect("it is a child").code(), Some(4));
+    assert_eq!(
+        submit_the_same(&cluster, &change).wait().expect("the child process can be awaited").code(),
+        Some(4)
+    );
     run("cluster submit root-2.json --force");
     (0..REPLICAS).for_each(|place| epoch(&cluster, place, 2));
-    let series = http::get(cluster.http[0], "/v1/series").expect("it runs");
+    let series = http::get(cluster.http[0], "/v1/series").expect("the replica is running");
     assert_eq!(serde_json::from_slice::<Value>(&series).expect("it is JSON")["rules"], 3);
 }
 
@@ -308,12 +317,13 @@ async fn a_database_that_takes_nothing_while_an_epoch_ends_lacks_nothing_afterwa
     let mut connection = PgConnection::connect(&database).await.expect("the server answers");
     let mut locked = connection.begin().await.expect("the server answers");
     sqlx::raw_sql("LOCK TABLE block_headers").execute(&mut *locked).await.expect("the table is there");
-    // Windows of another length come with the epoch.
+    // The new epoch changes the window length.
     let change = Change::to(&cluster, 2);
     asking(&cluster.http, cluster.folder.path(), &[], &change.typed("cluster propose next.toml"));
     let draft = fs::read_to_string(&change.draft).expect("it was written");
-    fs::write(&change.draft, format!("window = \"1s\"\nseries_limit = 500\n{draft}")).expect("it is ours");
-    assert!(submit_the_same(&cluster, &change).wait().expect("it is a child").success());
+    fs::write(&change.draft, format!("window = \"1s\"\nseries_limit = 500\n{draft}"))
+        .expect("the test has write access");
+    assert!(submit_the_same(&cluster, &change).wait().expect("the child process can be awaited").success());
     epoch(&cluster, 0, 2);
     cluster.eventually("windows of a second", || {
         let closed = cluster.events(0, "window_final").pop()?;
@@ -321,13 +331,14 @@ async fn a_database_that_takes_nothing_while_an_epoch_ends_lacks_nothing_afterwa
     });
     let shown = asking(&cluster.http, cluster.folder.path(), &[], "policy show");
     assert!(shown.contains("series_limit = 500"), "{shown}");
-    let ended = cluster.status(0).expect("it runs").height;
+    let ended = cluster.status(0).expect("the replica is running").height;
     locked.rollback().await.expect("the server answers");
-    cluster.eventually("the database to go on", || follows(ended));
-    // Where its peers have given up what it needs of the next epoch by then, that is missing.
+    cluster.eventually("the database to resume", || follows(ended));
+    // Check only the finished epoch. Blocks of the next epoch may be missing if the peers have already pruned
+    // them.
     let whole = "SELECT coalesce(count(*) = max(last_height), false) FROM block_headers JOIN epochs ON height <= last_height";
     let is_whole: bool = sqlx::query_scalar(whole).fetch_one(&mut connection).await.expect("it is there");
-    assert!(is_whole, "{:?} is missing", cluster.status(0).expect("it runs").store.gap);
+    assert!(is_whole, "{:?} is missing", cluster.status(0).expect("the replica is running").store.gap);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -345,7 +356,7 @@ async fn a_database_keeps_what_it_has_and_goes_on_after_a_lost_quorum() {
     };
     cluster.eventually("the database to follow", || follows(&cluster, Height::new(4)));
 
-    // Two of four are gone for good. The others are a committee of their own.
+    // Two of the four replicas are lost for good. The other two form a new committee.
     (0..REPLICAS).for_each(|place| cluster.kill(place));
     let change = Change::to(&cluster, 2);
     for place in 0..2 {
@@ -359,11 +370,17 @@ async fn a_database_keeps_what_it_has_and_goes_on_after_a_lost_quorum() {
         replicas += usize::from(line.contains("name = \"127.0.0.1:"));
         replicas <= 2 || !line.contains("name = \"127.0.0.1:")
     };
-    fs::write(&change.draft, lines.filter(is_left).collect::<Vec<_>>().join("\n")).expect("it is ours");
-    assert!(submit_to(&cluster.http[..2], &cluster, &change).wait().expect("it is a child").success());
+    fs::write(&change.draft, lines.filter(is_left).collect::<Vec<_>>().join("\n"))
+        .expect("the test has write access");
+    assert!(
+        submit_to(&cluster.http[..2], &cluster, &change)
+            .wait()
+            .expect("the child process can be awaited")
+            .success()
+    );
     (0..2).for_each(|place| epoch(&cluster, place, 2));
-    let store = cluster.eventually("the database to go on", || follows(&cluster, Height::new(1 << 32)));
-    let gap = store.gap.expect("heights were passed over");
+    let store = cluster.eventually("the database to resume", || follows(&cluster, Height::new(1 << 32)));
+    let gap = store.gap.expect("heights were skipped");
 
     let mut connection = PgConnection::connect(&database).await.expect("the server answers");
     let whole = "SELECT count(*) = max(height) FROM block_headers WHERE height < 4294967296";
@@ -379,13 +396,18 @@ fn agents_databases_and_windows_go_on_in_the_next_epoch() {
     engine.wait_for_slots(BACKLOG);
     let first = cluster.told(AGENT, "applied", |_| true);
 
-    // The same replicas, for longer.
+    // Renew the root with the same replicas and a later expiry.
     let (layout, home) = (Layout::of(cluster.folder().to_owned()), cluster.folder().to_owned());
     let http: Vec<SocketAddr> = (0..REPLICAS).map(|place| cluster.http(place)).collect();
     let run = |command: &str| asking(&http, &home, &[], command);
     let said = run("cluster propose next.toml");
-    let fingerprint =
-        said.lines().last().and_then(|line| line.split_once(": ")).expect("it is told").1.replace(' ', "");
+    let fingerprint = said
+        .lines()
+        .last()
+        .and_then(|line| line.split_once(": "))
+        .expect("the fingerprint is printed")
+        .1
+        .replace(' ', "");
     for place in 0..3 {
         let (key, root) = (layout.owner_key(place), layout.root());
         run(&format!(
@@ -411,7 +433,7 @@ fn agents_databases_and_windows_go_on_in_the_next_epoch() {
             "r{place}"
         );
     }
-    // Each window was reported again where the epoch's end came between.
+    // Any window that was interrupted by the epoch change must have been reported again.
     let windows = cluster.events("r0", "window_final");
     let unconfirmed: Vec<&Value> = windows.iter().filter(|told| told["confirmed"] == false).collect();
     assert!(unconfirmed.is_empty(), "{unconfirmed:#?}");

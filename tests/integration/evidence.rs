@@ -1,7 +1,7 @@
-//! A replica that votes twice, in a cluster of real processes: what the others make of it, and what of that a stranger
-//! can verify.
+//! Tests a replica that votes twice in a cluster of real processes: the other replicas record evidence, and a
+//! third party can verify it.
 //!
-//! Invariant: every wait is for a condition, none is for a time.
+//! Invariant: tests wait for conditions, never for a fixed time.
 
 use std::{
     fs,
@@ -25,7 +25,7 @@ fn a_replica_that_votes_twice_is_proven_everywhere_and_its_proof_verifies_offlin
     let mut cluster = Cluster::start(&Options { no_agents: true, ..Options::default() });
     let engine = cluster.engine();
     cluster.told("r0", "window_final", |told| told["reports"] == REPLICAS);
-    // An honest restart before: it makes no evidence.
+    // First restart an honest replica, which must not produce evidence.
     cluster.kill(&[2]);
     cluster.restart(2);
     cluster.kill(&[3]);
@@ -38,11 +38,11 @@ fn a_replica_that_votes_twice_is_proven_everywhere_and_its_proof_verifies_offlin
         assert_eq!((proof.replica.as_str(), proof.kind), ("r3", EvidenceKind::DoubleVote));
         assert_eq!(proof, &proven[0], "all replicas log the same");
     }
-    let all = cluster.status(0).expect("it runs").evidence;
-    assert!(all.iter().all(|proof| proof.replica == "r3"), "nobody else is named: {all:?}");
+    let all = cluster.status(0).expect("the replica is running").evidence;
+    assert!(all.iter().all(|proof| proof.replica == "r3"), "no other replica is accused: {all:?}");
     let digest = proven[0].digest.to_string();
     cluster.told("r1", "evidence", |told| told["digest"] == digest.as_str() && told["offender"] == "r3");
-    let metrics = http::get(cluster.http(0), "/metrics").expect("it answers");
+    let metrics = http::get(cluster.http(0), "/metrics").expect("the server responds");
     let metrics = String::from_utf8(metrics).expect("it is text");
     let counted =
         metrics.lines().find(|line| line.starts_with("quorate_evidence_total{kind=\"double_vote\"}"));
@@ -66,28 +66,28 @@ fn a_replica_that_votes_twice_is_proven_everywhere_and_its_proof_verifies_offlin
     }
 }
 
-/// The first proof of a double vote that a replica names.
+/// Returns the first double-vote evidence in a replica's status.
 fn first(cluster: &Cluster, place: usize) -> Option<EvidenceStatus> {
     let proofs = cluster.status(place)?.evidence;
     proofs.into_iter().find(|proof| proof.kind == EvidenceKind::DoubleVote)
 }
 
-/// Runs a part of `quorate evidence`.
+/// Runs a subcommand of `quorate evidence`.
 fn evidence(cluster: &Cluster, words: &[&str]) -> Output {
     let mut command = quorate();
     command.current_dir(cluster.folder()).arg("evidence").args(words);
     command.output().expect("the command runs")
 }
 
-/// The exit code of verifying these bytes, without any replica.
+/// Verifies the document offline and returns the exit code.
 fn verified(cluster: &Cluster, file: &Path, document: &[u8]) -> Option<i32> {
-    fs::write(file, document).expect("the folder is ours");
+    fs::write(file, document).expect("the directory is writable");
     let root = Layout::of(cluster.folder().to_owned()).root();
     let words = ["verify", &file.display().to_string(), "--root", &root.display().to_string()];
     evidence(cluster, &words).status.code()
 }
 
-/// The document as a replica's database holds it.
+/// Returns the evidence document stored in a replica's database.
 fn stored(cluster: &Cluster, place: usize, digest: &str) -> Option<Vec<u8>> {
     let flags = ReplicaFlags { config: Some(cluster.replica_file(place)), ..ReplicaFlags::default() };
     let config = ReplicaConfig::resolve(flags).expect("the replica runs with it");

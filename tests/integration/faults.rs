@@ -1,6 +1,7 @@
-//! Faults of real processes: replicas killed with SIGKILL, one at a time, two, all at once, and one that lies.
+//! Tests faults in a cluster of real processes: one, two or all replicas killed with SIGKILL, and one
+//! Byzantine replica.
 //!
-//! Each test runs a cluster of real processes. The adversary is a program of its own. Invariant: every wait is for a condition, none is for a time.
+//! The Byzantine replica is a separate binary. Invariant: tests wait for conditions, never for a fixed time.
 
 use std::{
     fs,
@@ -20,19 +21,19 @@ use quorate_runtime::telemetry::trace_id;
 use quorate_types::CycleNumber;
 use serde_json::Value;
 
-/// A backlog that breaks the example policy's threshold of 20.
+/// A backlog that exceeds the example policy's threshold of 20.
 const BACKLOG: i64 = 30;
 
-/// One that grows and does not break it yet.
+/// A growing backlog that is still below the threshold.
 const GROWING: i64 = 15;
 
-/// Waits until the cluster closes windows on the telemetry that comes.
+/// Waits until the cluster closes a window with telemetry reported by all replicas.
 fn observe(cluster: &Cluster) {
     cluster.told("r0", "window_final", |told| told["series"] != 0 && told["reports"] == REPLICAS);
 }
 
 fn signers(told: &Value) -> Vec<&str> {
-    told["signers"].as_array().expect("they are listed").iter().filter_map(Value::as_str).collect()
+    told["signers"].as_array().expect("the signers are listed").iter().filter_map(Value::as_str).collect()
 }
 
 #[test]
@@ -51,7 +52,7 @@ fn a_replica_killed_in_the_middle_of_an_incident_stops_nothing_and_catches_up() 
         receipt["seq"] == logged["cycle"] && receipt["outcome"]["kind"] == "applied"
     });
 
-    let before = cluster.status(0).expect("it runs");
+    let before = cluster.status(0).expect("the replica is running");
     cluster.restart(3);
     cluster.eventually("the restarted replica to catch up", || {
         let status = cluster.status(3)?;
@@ -60,17 +61,17 @@ fn a_replica_killed_in_the_middle_of_an_incident_stops_nothing_and_catches_up() 
             && status.is_ready();
         is_there.then_some(())
     });
-    let plans = cluster.plans(0).expect("it answers");
+    let plans = cluster.plans(0).expect("the server responds");
     assert!(!plans.is_empty());
     cluster.eventually("the same plans at the restarted replica", || {
         (cluster.plans(3)? == cluster.plans(0)?).then_some(())
     });
-    assert!(cluster.plans(3).expect("it answers").starts_with(&plans));
+    assert!(cluster.plans(3).expect("the server responds").starts_with(&plans));
 }
 
 #[test]
 fn without_a_quorum_nothing_is_certified_and_the_agent_takes_its_plan_back_until_heads_flow_again() {
-    // Plans may follow each other within seconds, and are taken back while nobody vouches for them.
+    // Allow plans within seconds of each other, and roll them back when heads are stale.
     let policy = vec![
         (r#"on_stale = "hold""#, r#"on_stale = "rollback""#),
         (r#"cooldown = "5m""#, r#"cooldown = "20s""#),
@@ -85,7 +86,7 @@ fn without_a_quorum_nothing_is_certified_and_the_agent_takes_its_plan_back_until
     engine.wait_for_slots(0);
     cluster.eventually("the backlog to be gone from a window", || {
         let plans = cluster.plans(0)?;
-        // A plan that came while the one before was applied may ask for what is there already.
+        // A plan that arrived while the previous one was being applied may request the current state.
         let done =
             ["applied", "already_there"].map(|kind| cluster.events(AGENT, kind).last()?["seq"].as_u64());
         let done = done.into_iter().flatten().max()?;
@@ -102,15 +103,22 @@ fn without_a_quorum_nothing_is_certified_and_the_agent_takes_its_plan_back_until
     let stands = |cluster: &Cluster| {
         let told =
             ["window_final", "plan_certified", "plan_logged"].map(|kind| cluster.events("r0", kind).len());
-        let status = cluster.status(0).expect("it runs");
+        let status = cluster.status(0).expect("the replica is running");
         (told, status.height, status.head, status.agreed_time_ms)
     };
-    let (before, view) = (stands(&cluster), cluster.status(0).expect("it runs").view);
-    assert!(!cluster.status(0).expect("it runs").is_ready(), "it says that it lacks a quorum");
-    assert_eq!(cluster.status(0).expect("it runs").view, view, "no view ends without a quorum");
-    assert!(cluster.takes_telemetry(0), "engines are answered whatever consensus does");
+    let (before, view) = (stands(&cluster), cluster.status(0).expect("the replica is running").view);
+    assert!(
+        !cluster.status(0).expect("the replica is running").is_ready(),
+        "the replica is not ready without a quorum"
+    );
+    assert_eq!(
+        cluster.status(0).expect("the replica is running").view,
+        view,
+        "no view ends without a quorum"
+    );
+    assert!(cluster.takes_telemetry(0), "telemetry is accepted even without consensus");
     assert_eq!(stands(&cluster), before);
-    let newest = cluster.plans(0).expect("it answers").last().expect("one was applied").0;
+    let newest = cluster.plans(0).expect("the server responds").last().expect("one was applied").0;
     let applied = cluster.events(AGENT, "applied").len();
 
     cluster.restart(2);
@@ -139,7 +147,7 @@ fn all_killed_at_once_contradict_nothing_that_they_signed_and_change_no_plan() {
         let plans: Option<Vec<_>> = all.iter().map(|place| cluster.plans(*place)).collect();
         plans.filter(|plans| plans.iter().all(|of_one| !of_one.is_empty()))
     });
-    let height = cluster.status(0).expect("it runs").height;
+    let height = cluster.status(0).expect("the replica is running").height;
     cluster.kill(&all);
     all.iter().for_each(|place| cluster.restart(*place));
     cluster.eventually("new blocks at every replica", || {
@@ -147,7 +155,7 @@ fn all_killed_at_once_contradict_nothing_that_they_signed_and_change_no_plan() {
         all.iter().all(grown).then_some(())
     });
     for (place, before) in logged.iter().enumerate() {
-        let after = cluster.plans(place).expect("it answers");
+        let after = cluster.plans(place).expect("the server responds");
         assert!(after.starts_with(before), "r{place} served {before:?}, and then {after:?}");
     }
     drop(engine);
@@ -174,12 +182,12 @@ fn a_forger_changes_neither_what_is_observed_nor_what_is_applied_and_is_named() 
     });
     for place in 0..3 {
         let derived = cluster.events(&format!("r{place}"), "plan_derived");
-        assert!(derived.is_empty(), "one replica's backlog is nobody's: {derived:?}");
+        assert!(derived.is_empty(), "a backlog reported by only one replica yields no plan: {derived:?}");
     }
 
     engine.wait_for_slots(BACKLOG);
     let logged = cluster.told("r0", "plan_logged", |_| true);
-    assert_eq!(signers(&logged), ["r0", "r1", "r2"], "the forged plan is none");
+    assert_eq!(signers(&logged), ["r0", "r1", "r2"], "the forger is not among the signers");
     let of_logged = |told: &Value| told["cycle"] == logged["cycle"];
     let derived = cluster.told("r0", "plan_derived", of_logged);
     let applied = cluster.told(AGENT, "applied", |applied| applied["seq"] == logged["cycle"]);
@@ -192,8 +200,8 @@ fn a_forger_changes_neither_what_is_observed_nor_what_is_applied_and_is_named() 
                 .any(|alarm| alarm.kind == AlarmKind::OtherPlan && alarm.replica == "r3")
                 .then_some(())
         });
-        let alarms = cluster.status(place).expect("it runs").alarms;
-        assert!(alarms.iter().all(|alarm| alarm.replica == "r3"), "nobody else is named: {alarms:?}");
+        let alarms = cluster.status(place).expect("the replica is running").alarms;
+        assert!(alarms.iter().all(|alarm| alarm.replica == "r3"), "no other replica is accused: {alarms:?}");
     }
 }
 
@@ -206,10 +214,10 @@ fn a_cycle_is_one_trace_over_a_quorum_of_replicas_and_the_agent() {
     observe(&cluster);
     engine.wait_for_slots(BACKLOG);
     let applied = cluster.told(AGENT, "applied", |_| true);
-    let status = cluster.status(0).expect("it runs");
+    let status = cluster.status(0).expect("the replica is running");
     let seq = CycleNumber::new(applied["seq"].as_u64().expect("a plan has a number"));
     let trace = trace_id(status.cluster, seq).to_bytes();
-    // A process posts the spans of one cycle in more than one piece.
+    // A process may post the spans of one cycle in several requests.
     cluster.eventually("the cycle's spans of all processes", || {
         let instances = collector.instances(&trace);
         let is_whole = |name: &str| {
@@ -218,7 +226,7 @@ fn a_cycle_is_one_trace_over_a_quorum_of_replicas_and_the_agent() {
         let replicas = ["r0", "r1", "r2", "r3"].into_iter().filter(|name| is_whole(name)).count();
         (replicas >= status.quorum && instances.len() > replicas).then_some(())
     });
-    // What the processes still hold they post at their end; then every parent must have been received.
+    // Processes flush their remaining spans on exit. After that, every parent span must have been received.
     drop(engine);
     processes::signal(cluster.dev(), Signal::INT);
     assert_eq!(cluster.ended().code(), Some(0));
@@ -230,7 +238,7 @@ fn an_interrupted_cluster_ends_whole_and_a_second_start_resumes_it() {
     let mut cluster = Cluster::start(&Options::default());
     let engine = cluster.engine();
     observe(&cluster);
-    let before = cluster.status(0).expect("it runs");
+    let before = cluster.status(0).expect("the replica is running");
 
     let second = quorate().arg("dev").arg("--data-dir").arg(cluster.folder()).output().expect("it starts");
     assert_told(&second, 1, "another `quorate dev` runs there");
@@ -270,7 +278,7 @@ fn what_keeps_a_cluster_from_starting_is_one_clear_line() {
     let base_port = free_ports(9);
     let listener = TcpListener::bind(("127.0.0.1", base_port + 1)).expect("the port is free");
     let broken = folder.path().join("broken.toml");
-    fs::write(&broken, "[[target]]\nid = 7\n").expect("the folder is ours");
+    fs::write(&broken, "[[target]]\nid = 7\n").expect("the directory is writable");
     let dev = |name: &str, more: &[&str]| {
         let mut command = quorate();
         command.arg("dev").arg("--data-dir").arg(folder.path().join(name));
@@ -285,7 +293,7 @@ fn what_keeps_a_cluster_from_starting_is_one_clear_line() {
     assert_eq!(processes::naming(folder.path()), Vec::<String>::new(), "nothing is left");
 }
 
-/// The command failed with this code and one line that says so.
+/// Asserts that the command exited with `code` and that exactly one line of standard error contains `why`.
 fn assert_told(output: &Output, code: i32, why: &str) {
     let told = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(code), "{told}");

@@ -1,7 +1,9 @@
-//! A fleet as docs/fleets.md has it, with real processes: discovery, founding, a signed change, a plan and its evidence, a replica
-//! that begins at a checkpoint, and the next epoch. `QUORATE_FLEET` says how many DAGs there are.
+//! Tests the fleet workflow of docs/fleets.md with real processes: discovery, cluster creation, a signed
+//! change, a plan and its evidence, a replica that starts from a checkpoint, and an epoch change.
+//! `QUORATE_FLEET` sets the number of DAGs.
 //!
-//! The engines are stand-ins; `scripts/discover` asks real ones. Invariant: every wait is for a condition, none is for a time.
+//! The engines are mocks; `scripts/discover` queries real ones. Invariant: tests wait for conditions, never
+//! for a fixed time.
 
 use std::{collections::BTreeMap, fs, ops::Range, path::Path};
 
@@ -35,7 +37,8 @@ fn dag(number: usize) -> String {
     format!("warehouse_nightly_export_{number:05}")
 }
 
-/// The arguments that list an Airflow with these DAGs, whose pages are shorter than asked for.
+/// Starts a mock Airflow with these DAGs, and returns the arguments to discover them. The mock returns
+/// shorter pages than requested.
 async fn airflow(dags: Range<usize>) -> String {
     let page = move |Query(asked): Asked| async move {
         let one = |number| json!({"dag_id": dag(number), "is_paused": false, "is_stale": false, "has_import_errors": false});
@@ -49,7 +52,8 @@ async fn airflow(dags: Range<usize>) -> String {
     )
 }
 
-/// Discovers into the folder's policy.toml, which must end with this code and say these words.
+/// Runs `quorate targets discover` on the directory's policy.toml. Asserts that it exits with `code` and
+/// prints `words`, and returns the resulting file.
 fn discover(home: &Path, arguments: &str, code: i32, words: &str) -> String {
     let read = || fs::read_to_string(home.join("policy.toml")).expect("it is there");
     let before = read();
@@ -99,8 +103,8 @@ async fn each_engine_is_listed_to_its_end_and_nothing_is_written_on_a_doubtful_a
         .route("/empty/graphql", post(Json(json!({"data": limits(json!([]))}))))
         .route("/api/v2/dags", get(Json(json!({"dags": [], "total_entries": 3}))));
     let (url, home) = (serve(engines).await, folder());
-    fs::write(home.path().join("policy.toml"), EXAMPLE).expect("it is ours");
-    replace_private_file(&home.path().join("token"), b"sesame\n").expect("it is ours");
+    fs::write(home.path().join("policy.toml"), EXAMPLE).expect("the test has write access");
+    replace_private_file(&home.path().join("token"), b"sesame\n").expect("the test has write access");
     let rows = [
         (
             "kubernetes --engine-token-file token --write --url URL",
@@ -124,11 +128,12 @@ async fn each_engine_is_listed_to_its_end_and_nothing_is_written_on_a_doubtful_a
     }
 }
 
-/// Three owners sign a root that changes nothing, and it is submitted.
+/// Has three owners sign an unchanged root, and submits it.
 fn begin_next_epoch(cluster: &Cluster, run: impl Fn(&str) -> String) {
     run("cluster propose next.toml --root root.json");
     let proposed = run("cluster propose next.toml --root root.json");
-    let fingerprint = proposed.rsplit_once(": ").expect("it is told").1.trim().replace(' ', "");
+    let fingerprint =
+        proposed.rsplit_once(": ").expect("the fingerprint is printed").1.trim().replace(' ', "");
     for key in (0..3).map(|owner| cluster.layout.owner_key(owner)) {
         let files = format!("next.toml --after root.json --root root-2.json --owner-key {}", key.display());
         run(&format!("cluster sign {files} --fingerprint {fingerprint}"));
@@ -136,7 +141,7 @@ fn begin_next_epoch(cluster: &Cluster, run: impl Fn(&str) -> String) {
     run("cluster submit root-2.json --root root.json");
 }
 
-/// Three runs of each of these DAGs fail.
+/// Posts telemetry that reports three failed runs for each of these DAGs.
 fn fail(cluster: &Cluster, dags: &[&String]) {
     let sample = |dag| {
         let attributes = json!({"dag_id": dag, "run_type": "scheduled"});
@@ -152,12 +157,12 @@ async fn a_dozen_lines_serve_a_fleet_from_its_founding_into_the_next_epoch() {
     let count: usize = std::env::var("QUORATE_FLEET").map_or(300, |count| count.parse().expect("a number"));
     let (desk, half) = (folder(), count / 2);
     let home = desk.path();
-    fs::write(home.join("policy.toml"), EXAMPLE).expect("it is ours");
+    fs::write(home.join("policy.toml"), EXAMPLE).expect("the test has write access");
     let agent = Digest::from_bytes(SecretKey::from_seed(&[7; 32]).public().to_bytes());
     let arguments = format!("{} --agent {agent} --write", airflow(0..count).await);
     let text = discover(home, &arguments, 0, &format!("instances: {count}, in shadow: {count}"));
     let text = text.replace(", mode = \"shadow\"", "");
-    fs::write(home.join("policy.toml"), &text).expect("it is ours");
+    fs::write(home.join("policy.toml"), &text).expect("the test has write access");
     let window = count.div_ceil(1000);
     let cycle =
         format!("[cycle]\nwindow = '{window}s'\nactivation_limit = '1m'\ncheckpoint_interval = {INTERVAL}\n");
@@ -165,9 +170,9 @@ async fn a_dozen_lines_serve_a_fleet_from_its_founding_into_the_next_epoch() {
     (0..3).for_each(|place| cluster.start(place));
     let (replicas, layout) = (cluster.http.clone(), cluster.layout.clone());
     let run = |command: &str| asking(&replicas[..3], home, &[], command);
-    fs::copy(layout.root(), home.join("root.json")).expect("it is ours");
+    fs::copy(layout.root(), home.join("root.json")).expect("the test has write access");
 
-    // Half of the DAGs give way to new ones, in one request that is larger than any other document may be.
+    // Replace half of the DAGs in one request, which exceeds the size limit for all other documents.
     let arguments = format!("{} --write", airflow(half..half + count).await);
     discover(home, &arguments, 0, &format!("{half} to add in shadow, {half} to remove"));
     says(&run("policy diff policy.toml --root root.json"), &format!("in shadow: {half}; {half} new"));

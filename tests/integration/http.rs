@@ -1,7 +1,7 @@
-//! The HTTP server over real sockets: bounds, malformed requests, shutdown, TLS, tokens; and the commands that use
-//! them. Nothing here measures time: a bound is made short, and the test waits for what it must cause.
+//! Tests the HTTP server over real sockets: limits, malformed requests, shutdown, TLS, tokens, and the
+//! commands that use them. No test measures time. Each one shortens a timeout and waits for its effect.
 //!
-//! It runs one replica at most. Invariant: a wait without success ends after a minute or two and fails.
+//! At most one replica runs. Invariant: an unsuccessful wait fails after one or two minutes.
 
 use std::{
     fs,
@@ -37,16 +37,17 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// How long a condition may take to come true. A loaded machine is slow and no failure.
+/// The timeout for a condition to become true. It is generous so that a loaded machine does not cause
+/// failures.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A bound that ends soon.
+/// A short server timeout that tests expect to expire.
 const SHORT: Duration = Duration::from_millis(200);
 
-/// How long a slow client pauses between two bytes: no bound on stalls ends it.
+/// The delay between two bytes from a slow client. It is too short to trigger any stall timeout.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// More than what the system's buffers on both sides take.
+/// A response size that exceeds the socket buffers on both sides.
 const LARGE: usize = 64 * 1024 * 1024;
 
 struct Running {
@@ -97,12 +98,12 @@ impl Running {
 
     async fn stop(self) {
         self.stop.send_replace(true);
-        timeout(PATIENCE, self.ended).await.expect("it ends").expect("it does not panic");
+        timeout(PATIENCE, self.ended).await.expect("the server stops").expect("it does not panic");
         assert_eq!(self.counters.open_connections(), 0, "a connection outlived its server");
     }
 }
 
-/// All that comes until the connection ends, however it ends.
+/// Reads until the connection is closed or fails, and returns everything received.
 async fn read_to_close(stream: &mut TcpStream) -> String {
     let mut read = Vec::new();
     let end = timeout(PATIENCE, stream.read_to_end(&mut read)).await;
@@ -110,12 +111,15 @@ async fn read_to_close(stream: &mut TcpStream) -> String {
     String::from_utf8_lossy(&read).into_owned()
 }
 
-/// Reads until the text stands in what came.
+/// Reads until the received data contains `text`.
 async fn read_until(stream: &mut TcpStream, text: &str) -> String {
     let mut read = String::new();
     while !read.contains(text) {
         let mut bytes = [0; 4096];
-        let count = timeout(PATIENCE, stream.read(&mut bytes)).await.expect("it comes").expect("it reads");
+        let count = timeout(PATIENCE, stream.read(&mut bytes))
+            .await
+            .expect("data arrives before the timeout")
+            .expect("the read succeeds");
         assert!(count > 0, "{text:?} is missing in {read:?}");
         read.push_str(&String::from_utf8_lossy(&bytes[..count]));
     }
@@ -167,7 +171,7 @@ async fn requests_that_are_too_large_or_none_at_all_get_the_fitting_status() {
         let before = cut.map(|cut| running.counters.of(cut));
         let answer = running.exchange(bytes.as_bytes()).await;
         let line = answer.lines().next().unwrap_or_default();
-        // Nothing is said to a client that would not understand it.
+        // The server sends no response to a client that could not parse it.
         let expected = if status == 0 { String::new() } else { format!("HTTP/1.1 {status} ") };
         assert!(line.starts_with(&expected) && line.is_empty() == (status == 0), "{what}: {line:?}");
         if let (Some(cut), Some(before)) = (cut, before) {
@@ -189,7 +193,7 @@ async fn old_pipelining_and_closing_clients_are_served() {
     let answer = running.exchange(&pipelined).await;
     assert_eq!(answer.matches("HTTP/1.1 200 ").count(), 6, "{answer}");
     assert!(answer.ends_with("last"), "{answer}");
-    // A client that asks first gets its interim answer, and its body is taken.
+    // A client that sends `Expect: 100-continue` gets the interim response, and its body is accepted.
     let mut stream = running.connect().await;
     let head = post_head("/echo", "expect: 100-continue\r\nconnection: close\r\ncontent-length: 4\r\n");
     stream.write_all(head.as_bytes()).await.expect("the server reads");
@@ -202,7 +206,8 @@ async fn old_pipelining_and_closing_clients_are_served() {
 #[tokio::test]
 async fn a_client_that_still_writes_gets_an_early_answer_and_nothing_of_its_body_is_a_request() {
     let running = Running::start(Bounds::default(), None).await;
-    // The larger one is refused at its head: so much an exporter sends whose batches have no limit.
+    // The larger request is rejected based on its headers. An exporter with no batch size limit sends
+    // requests of this size.
     for (requests, status, end) in [(50_000, 200, "not read"), (1_400_000, 413, "the body is too large\"}")] {
         let hidden = "GET /never HTTP/1.1\r\nhost: x\r\n\r\n".repeat(requests);
         let request = post_head("/ignore", &format!("content-length: {}\r\n", hidden.len())) + &hidden;
@@ -213,15 +218,15 @@ async fn a_client_that_still_writes_gets_an_early_answer_and_nothing_of_its_body
     running.stop().await;
 }
 
-/// What a slow client does.
+/// The behaviour of a slow client.
 enum Slow {
-    /// Sends this and then nothing.
+    /// Sends the text and then stays idle.
     Rests(String),
-    /// Sends the first, and then the second byte by byte, again and again.
+    /// Sends the first string, then repeats the second one slowly and forever.
     Trickles(String, &'static str),
-    /// Asks, and reads nothing.
+    /// Sends a request and never reads the response.
     NeverReads,
-    /// Asks, and reads a little now and then.
+    /// Sends a request and reads the response slowly, in small pieces.
     SipsTheAnswer,
 }
 
@@ -273,7 +278,7 @@ async fn slow_clients_are_ended_by_the_bound_that_they_outstay() {
         let running = Running::start(bounds, None).await;
         let mut stream = running.connect().await;
         let answer = timeout(PATIENCE, be_slow(&mut stream, slow)).await;
-        let answer = answer.unwrap_or_else(|_| panic!("row {row}: it is never ended"));
+        let answer = answer.unwrap_or_else(|_| panic!("row {row}: the connection was never closed"));
         running.counted(cut, 1).await;
         let found = answer.split(' ').nth(1).unwrap_or_default();
         assert_eq!(found, status, "row {row}: {}", answer.chars().take(100).collect::<String>());
@@ -281,7 +286,7 @@ async fn slow_clients_are_ended_by_the_bound_that_they_outstay() {
     }
 }
 
-/// What the client read until its connection ended.
+/// Acts as a slow client and returns the data that it read before the connection closed.
 async fn be_slow(stream: &mut TcpStream, slow: Slow) -> String {
     let send = async |stream: &mut TcpStream, text: &str| stream.write_all(text.as_bytes()).await;
     match slow {
@@ -298,7 +303,7 @@ async fn be_slow(stream: &mut TcpStream, slow: Slow) -> String {
                     sleep(PAUSE).await;
                 }
             };
-            // However it ends, what was read is there.
+            // Ignore errors: the data read so far is kept either way.
             let _ = tokio::join!(reading.read_to_end(&mut read), trickle);
             String::from_utf8_lossy(&read).into_owned()
         }
@@ -366,13 +371,13 @@ async fn one_address_cannot_take_all_connections_and_all_addresses_not_more_than
     assert!(asks(from([127, 0, 0, 3]).await).await.starts_with("HTTP/1.1 503 "));
     assert_eq!(running.counters.of(Cut::Full), 1);
     drop(held);
-    // Places come back as soon as the server has seen the ends.
+    // Permits are released as soon as the server detects that the connections are closed.
     let again = async {
         while !running_answers(&running).await {
             sleep(PAUSE).await;
         }
     };
-    timeout(PATIENCE, again).await.expect("the places of closed connections are free again");
+    timeout(PATIENCE, again).await.expect("the permits of closed connections are released");
     running.stop().await;
 }
 
@@ -411,12 +416,12 @@ fn tls_file(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/tls").join(name)
 }
 
-/// A certificate of the tests with its key, where only we can read it.
+/// Copies a test certificate and its key into the directory. Only the current user can read the key.
 fn put_certificate(folder: &Path, name: &str) -> TlsFiles {
     let files = TlsFiles { certificate: folder.join("server.pem"), key: folder.join("server.key") };
-    fs::copy(tls_file(&format!("{name}.pem")), &files.certificate).expect("the folder is ours");
-    fs::copy(tls_file(&format!("{name}.key")), &files.key).expect("the folder is ours");
-    fs::set_permissions(&files.key, fs::Permissions::from_mode(0o600)).expect("it is ours");
+    fs::copy(tls_file(&format!("{name}.pem")), &files.certificate).expect("the directory is writable");
+    fs::copy(tls_file(&format!("{name}.key")), &files.key).expect("the directory is writable");
+    fs::set_permissions(&files.key, fs::Permissions::from_mode(0o600)).expect("the test has write access");
     files
 }
 
@@ -430,14 +435,14 @@ async fn ask(running: &Running, ca: Option<&str>, host: &str) -> Result<HttpAnsw
 
 #[tokio::test]
 async fn a_client_trusts_only_its_authority_and_the_name_that_it_asked_for() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let tls = || Tls::start(put_certificate(folder.path(), "local")).expect("the files are right");
     let running = Running::start(Bounds::default(), Some(tls())).await;
     for host in ["127.0.0.1", "localhost"] {
         let answer = ask(&running, Some("ca.pem"), host).await.expect("it is trusted");
         assert_eq!(answer.body.as_ref(), b"here");
     }
-    // The system's authorities did not sign it, nor did another certificate.
+    // The server's certificate is signed neither by a system CA nor by the unrelated certificate.
     for ca in [None, Some("elsewhere.pem")] {
         let refused = ask(&running, ca, "127.0.0.1").await;
         assert!(matches!(refused, Err(HttpError::Untrusted { .. })), "{refused:?}");
@@ -454,7 +459,7 @@ async fn a_client_trusts_only_its_authority_and_the_name_that_it_asked_for() {
 
 #[tokio::test]
 async fn a_new_certificate_is_in_use_without_a_restart_and_a_broken_one_never() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let tls = Tls::start(put_certificate(folder.path(), "elsewhere")).expect("the files are right");
     let running = Running::start(Bounds::default(), Some(tls)).await;
     let refused = ask(&running, Some("ca.pem"), "127.0.0.1").await;
@@ -466,14 +471,15 @@ async fn a_new_certificate_is_in_use_without_a_restart_and_a_broken_one_never() 
         }
     };
     timeout(PATIENCE, trusted).await.expect("the new certificate is in use");
-    fs::write(folder.path().join("server.pem"), "broken").expect("the folder is ours");
-    // Two looks at the files later it is still the last good one.
+    fs::write(folder.path().join("server.pem"), "broken").expect("the directory is writable");
+    // After two reload checks, the server still uses the last valid certificate.
     sleep(Duration::from_secs(3)).await;
-    ask(&running, Some("ca.pem"), "127.0.0.1").await.expect("the last good one is in use");
+    ask(&running, Some("ca.pem"), "127.0.0.1").await.expect("the last valid certificate is in use");
     running.stop().await;
 }
 
-/// A token of these scopes, listed, and in a file of its own.
+/// Creates a token with these scopes, adds it to `tokens.json`, and writes it to a separate file. Returns
+/// that file's path.
 fn put_token(folder: &Path, name: &str, scopes: &[Scope]) -> PathBuf {
     let token = Token::generate().expect("random numbers");
     let listed = ListedToken {
@@ -484,16 +490,16 @@ fn put_token(folder: &Path, name: &str, scopes: &[Scope]) -> PathBuf {
         expires_ms: None,
         sources: Default::default(),
     };
-    add_token(&folder.join("tokens.json"), listed).expect("the folder is ours");
+    add_token(&folder.join("tokens.json"), listed).expect("the directory is writable");
     let path = folder.join(format!("{name}.token"));
-    fs::write(&path, token.reveal()).expect("the folder is ours");
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("it is ours");
+    fs::write(&path, token.reveal()).expect("the directory is writable");
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("the test has write access");
     path
 }
 
 #[tokio::test]
 async fn tokens_let_in_by_their_scope_until_they_are_revoked() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let reader = put_token(folder.path(), "reader", &[Scope::Read]);
     let engine = put_token(folder.path(), "engine", &[Scope::Ingest]);
     let tokens = folder.path().join("tokens.json");
@@ -513,7 +519,8 @@ async fn tokens_let_in_by_their_scope_until_they_are_revoked() {
         };
         let client = HttpClient::with(&settings).expect("the files are there");
         let bounds = quorate_runtime::http::client::Bounds { timeout: PATIENCE, body_bytes: 1_000 };
-        let answer = client.get(&format!("https://{address}{path}"), bounds).await.expect("it answers");
+        let answer =
+            client.get(&format!("https://{address}{path}"), bounds).await.expect("the server responds");
         answer.status.as_u16()
     };
     assert_eq!(status("/livez", None).await, 200);
@@ -526,7 +533,7 @@ async fn tokens_let_in_by_their_scope_until_they_are_revoked() {
                 sleep(PAUSE).await;
             }
         };
-        timeout(PATIENCE, wait).await.expect("the change of the list holds");
+        timeout(PATIENCE, wait).await.expect("the change to the token list takes effect");
     };
     revoke_token(&tokens, &"reader".parse().expect("a name")).expect("it is listed");
     becomes(&reader, 401).await;
@@ -534,7 +541,7 @@ async fn tokens_let_in_by_their_scope_until_they_are_revoked() {
     becomes(&operator, 200).await;
     assert_eq!(status("/v1/status", Some(&reader)).await, 401, "it stays revoked");
     stop.send_replace(true);
-    timeout(PATIENCE, ended).await.expect("it ends").expect("it does not panic");
+    timeout(PATIENCE, ended).await.expect("the server stops").expect("it does not panic");
 }
 
 fn quorate(arguments: &[&str]) -> Command {
@@ -543,7 +550,7 @@ fn quorate(arguments: &[&str]) -> Command {
     command
 }
 
-/// The exit code, standard output and standard error of a command that ends by itself.
+/// Runs a command to completion and returns its exit code, standard output and standard error.
 fn run(arguments: &[&str]) -> (Option<i32>, String, String) {
     let output = quorate(arguments).output().expect("the binary starts");
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
@@ -552,7 +559,7 @@ fn run(arguments: &[&str]) -> (Option<i32>, String, String) {
 
 #[test]
 fn a_token_is_shown_once_and_kept_as_a_hash() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let path = |name: &str| folder.path().join(name).display().to_string();
     let (tokens, out) = (path("tokens.json"), path("agent.token"));
     let create = ["token", "create", "--tokens", &tokens, "--name"];
@@ -573,7 +580,7 @@ fn a_token_is_shown_once_and_kept_as_a_hash() {
     assert!(list.contains("airflow: ingest, made ") && list.contains("pool: agent,read, made "), "{list}");
     assert!(list.contains("valid until ") && !list.contains("quorate_"), "{list}");
 
-    // What cannot be done is said, and changes nothing.
+    // Invalid commands print an error and change nothing.
     let before = fs::read(&tokens).expect("it is there");
     let (code, _, said) = run(&[&create[..], &["airflow", "--scope", "read"]].concat());
     assert!(code == Some(1) && said.contains("two tokens are called airflow"), "{said}");
@@ -594,7 +601,7 @@ fn a_token_is_shown_once_and_kept_as_a_hash() {
 
 #[test]
 fn commands_refuse_to_listen_or_speak_where_others_could_read() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     put_certificate(folder.path(), "local");
     let token = put_token(folder.path(), "reader", &[Scope::Read]).display().to_string();
     let path = |name: &str| folder.path().join(name).display().to_string();
@@ -623,11 +630,11 @@ fn commands_refuse_to_listen_or_speak_where_others_could_read() {
         let arguments = [command, more].concat();
         let (ended, _, said) = run(&arguments);
         assert!(ended == Some(code) && said.contains(words), "{arguments:?}: {ended:?} {said}");
-        assert!(!said.contains("quorate_"), "a token is never repeated: {said}");
+        assert!(!said.contains("quorate_"), "a token is never printed: {said}");
     }
-    // With everything given, files that cannot be used are named.
+    // With all flags given, the error names the file that cannot be used.
     let tokens = path("tokens.json");
-    fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).expect("it is ours");
+    fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).expect("the test has write access");
     let (code, _, said) = run(&[&replica[..], &tls, &["--tokens", &tokens]].concat());
     assert!(
         code == Some(78) && said.contains("others can read ") && said.contains("server.key"),
@@ -637,7 +644,7 @@ fn commands_refuse_to_listen_or_speak_where_others_could_read() {
 
 #[test]
 fn a_replica_beyond_this_machine_is_asked_with_its_certificate_and_a_token() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let path = |name: &str| folder.path().join(name).display().to_string();
     let TlsFiles { certificate, key } = put_certificate(folder.path(), "local");
     let reader = put_token(folder.path(), "reader", &[Scope::Read]).display().to_string();
@@ -657,17 +664,17 @@ fn a_replica_beyond_this_machine_is_asked_with_its_certificate_and_a_token() {
         .env(END_WITH_PARENT, "1")
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
-        .stderr(fs::File::create(path("log")).expect("the folder is ours"))
+        .stderr(fs::File::create(path("log")).expect("the directory is writable"))
         .spawn()
         .expect("the binary starts");
     let (address, ca) = (format!("https://localhost:{port}"), tls_file("ca.pem").display().to_string());
     let status = ["status", "--replica", &address, "--ca", &ca];
     let with_token = [&status[..], &["--token-file", &reader]].concat();
-    // Alone it has no quorum and says so; that is an answer.
+    // A lone replica has no quorum, so `status` exits with code 3. That counts as a response.
     let answered = (0..PATIENCE.as_secs()).any(|_| {
         let answered = run(&with_token).0 == Some(3);
         if !answered {
-            // Between two looks: the replica is still starting.
+            // Sleep between polls while the replica starts.
             std::thread::sleep(Duration::from_secs(1));
         }
         answered
@@ -675,7 +682,7 @@ fn a_replica_beyond_this_machine_is_asked_with_its_certificate_and_a_token() {
     let (code, told, _) = run(&status);
     let (distrusted, why, _) = run(&["status", "--replica", &address, "--token-file", &reader]);
     drop(replica.stdin.take());
-    let ended = replica.wait().expect("it is a child");
+    let ended = replica.wait().expect("the child process can be awaited");
     let log = fs::read_to_string(path("log")).unwrap_or_default();
     assert!(answered, "{log}");
     assert!(ended.success(), "{log}");

@@ -1,6 +1,7 @@
-//! One key in two processes that both live: a copy of a replica's data folder and key, started beside it.
+//! Tests one key in two live processes: a copy of a replica's data directory and key is started next to the
+//! original.
 //!
-//! Invariant: every wait is for a condition, none is for a time.
+//! Invariant: the test waits for conditions, never for a fixed time.
 
 use std::{
     fs,
@@ -24,20 +25,25 @@ fn two_processes_with_one_key_both_fall_silent_and_everybody_says_so() {
     let engine = cluster.engine();
     cluster.told("r0", "window_final", |told| told["reports"] == REPLICAS);
     let config = config_of(&cluster.replica_file(3));
-    let key = Membership::read(&config).expect("the replica runs with it").key.public().id().to_string();
+    let key = Membership::read(&config)
+        .expect("the replica's configuration is valid")
+        .key
+        .public()
+        .id()
+        .to_string();
     cluster.kill(&[3]);
     let copy = copy_of(&config, &cluster.folder().join("copy"));
     cluster.restart(3);
     cluster.eventually("an honest restart to be ready", || cluster.status(3)?.is_ready().then_some(()));
     for place in 0..REPLICAS {
-        let status = cluster.status(place).expect("it runs");
+        let status = cluster.status(place).expect("the process is running");
         assert!(!status.alarms.iter().any(|alarm| alarm.kind == AlarmKind::KeyInUse), "{:?}", status.alarms);
     }
 
     let process = Copy::start(&cluster, &copy);
     let statuses: [&dyn Fn() -> Option<StatusSnapshot>; 2] = [&|| cluster.status(3), &|| process.status()];
     for status in statuses {
-        let detail = cluster.eventually("a process with a shared key to say so", || {
+        let detail = cluster.eventually("a process to report that its key is in use", || {
             let reasons = status()?.not_ready;
             Some(reasons.into_iter().find(|why| why.reason == NotReadyReason::KeyInUse)?.detail)
         });
@@ -45,7 +51,7 @@ fn two_processes_with_one_key_both_fall_silent_and_everybody_says_so() {
             assert!(detail.contains(part), "{part:?} in {detail}");
         }
         let tellers = ["r0", "r1", "r2"].iter().filter(|name| detail.contains(*name)).count();
-        assert!(tellers >= 2, "one more than may be faulty say so: {detail}");
+        assert!(tellers >= 2, "at least f+1 peers report it: {detail}");
     }
     cluster.eventually("every peer to name the key's replica", || {
         let names = |place| {
@@ -54,14 +60,14 @@ fn two_processes_with_one_key_both_fall_silent_and_everybody_says_so() {
         };
         (0..3).all(|place| names(place).is_some()).then_some(())
     });
-    let metrics = http::get(cluster.http(0), "/metrics").expect("it answers");
+    let metrics = http::get(cluster.http(0), "/metrics").expect("the request gets a response");
     let metrics = String::from_utf8(metrics).expect("it is text");
     assert!(metrics.contains("quorate_alarms{replica=\"r3\",kind=\"key_in_use\"}"), "{metrics}");
     let told = said(&format!("http://{}", cluster.http(3)));
     assert_eq!(told.status.code(), Some(3), "`quorate status` calls it degraded: {told:?}");
 
-    // Three of four are a quorum: they go on without the key's vote.
-    let before = cluster.status(0).expect("it runs").windows.closed;
+    // Three of four replicas are a quorum, so they continue without the duplicated key's vote.
+    let before = cluster.status(0).expect("the process is running").windows.closed;
     cluster.eventually("the others to close windows", || {
         (cluster.status(0)?.windows.closed > before).then_some(())
     });
@@ -71,13 +77,14 @@ fn two_processes_with_one_key_both_fall_silent_and_everybody_says_so() {
 
 fn config_of(file: &Path) -> ReplicaConfig {
     let flags = ReplicaFlags { config: Some(file.to_owned()), ..ReplicaFlags::default() };
-    ReplicaConfig::resolve(flags).expect("the replica runs with it")
+    ReplicaConfig::resolve(flags).expect("the replica's configuration is valid")
 }
 
-/// A second home for the same replica, with addresses of its own and without a database; its configuration.
+/// Copies the replica's journal into `folder` and writes a configuration with different addresses and no
+/// database. Returns the configuration file and the HTTP address.
 fn copy_of(config: &ReplicaConfig, folder: &Path) -> (PathBuf, SocketAddr) {
     let (from, to) = (config.data_dir.join("journal"), folder.join("data").join("journal"));
-    fs::create_dir_all(&to).expect("the folder is ours");
+    fs::create_dir_all(&to).expect("the test directory is writable");
     for item in fs::read_dir(&from).expect("the replica has a journal") {
         let item = item.expect("it is readable");
         fs::copy(item.path(), to.join(item.file_name())).expect("it can be copied");
@@ -94,11 +101,11 @@ fn copy_of(config: &ReplicaConfig, folder: &Path) -> (PathBuf, SocketAddr) {
         config.peers,
     );
     let file = folder.join("replica.toml");
-    fs::write(&file, text).expect("the folder is ours");
+    fs::write(&file, text).expect("the test directory is writable");
     (file, http)
 }
 
-/// The second process.
+/// The second process that runs with the replica's key.
 struct Copy {
     child: Child,
     http: SocketAddr,
@@ -106,7 +113,9 @@ struct Copy {
 
 impl Copy {
     fn start(cluster: &Cluster, (file, http): &(PathBuf, SocketAddr)) -> Self {
-        let log = |name: &str| fs::File::create(cluster.folder().join(name)).expect("the folder is ours");
+        let log = |name: &str| {
+            fs::File::create(cluster.folder().join(name)).expect("the test directory is writable")
+        };
         let mut command = quorate();
         command.args(["-o", "jsonl", "run", "--config"]).arg(file).env(END_WITH_PARENT, "1");
         command.stdin(Stdio::piped()).stdout(log("copy.jsonl")).stderr(log("copy.log"));
@@ -120,13 +129,13 @@ impl Copy {
 
 impl Drop for Copy {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// What `quorate status` says of a replica.
+/// Runs `quorate status` against a replica and returns its output.
 fn said(replica: &str) -> Output {
     let mut command: Command = quorate();
     command.args(["status", "--replica", replica]).output().expect("the command runs")

@@ -1,9 +1,11 @@
-//! Real processes that are killed, lied to by their disks and stopped where they are, again and again: what they signed
-//! contradicts nothing, what was acknowledged is there, and all agree.
+//! Repeatedly kills real replica processes, injects disk errors into them and freezes them with SIGSTOP.
+//! Checks that no replica signs conflicting statements, that no acknowledged request is lost, and that all
+//! databases agree.
 //!
-//! One seat is a listener's, which votes and writes down what it hears. `QUORATE_KILLS` says how many replicas are
-//! killed. Figures are printed and never asserted. Invariant: every wait is for a condition; pauses only choose the
-//! moment of a kill.
+//! One committee member is replaced by a listener, which votes and records every frame that it receives.
+//! `QUORATE_KILLS` sets the number of kills. Measurements are printed but never asserted.
+//!
+//! Invariant: the tests wait for conditions. Sleeps only choose the moment of a kill.
 
 mod client;
 mod history;
@@ -32,33 +34,33 @@ use quorate_runtime::clock::Stopwatch;
 use quorate_types::{Committee, Millis, Protocol, ReplicaIndex};
 use statements::Statements;
 
-/// How many replicas are killed in CI, under each protocol.
+/// The number of kills in CI, for each protocol.
 const KILLS: usize = 20;
 
-/// The seat that listens.
+/// The index of the replica that the listener replaces.
 const LISTENER: usize = 3;
 
-/// The seats that are killed.
+/// The indexes of the replicas that are killed.
 const KILLED: [usize; 3] = [0, 1, 2];
 
 /// A backlog that breaks the example policy's threshold of 20, so that plans are endorsed.
 const BACKLOG: i64 = 30;
 
-/// A stream of choices that is the same in every run, whatever the machine makes of it.
+/// A seeded random number generator, so that every run makes the same choices.
 #[derive(Debug)]
 struct Choices(u64);
 
 impl Choices {
-    /// One of so many, from 0 (SplitMix64, Steele et al. 2014).
+    /// Returns a number in `0..of` (SplitMix64, Steele et al. 2014).
     fn pick(&mut self, of: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         ((mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb) >> 33) % of
     }
 
-    /// One seat usually, two sometimes, all three now and then.
+    /// Picks the replicas to kill: usually one, sometimes two, and occasionally all three.
     fn victims(&mut self) -> Vec<usize> {
-        let first = usize::try_from(self.pick(3)).expect("it is small");
+        let first = usize::try_from(self.pick(3)).expect("the value is within the limit");
         let count = match self.pick(10) {
             0 => 3,
             1 | 2 => 2,
@@ -68,7 +70,7 @@ impl Choices {
     }
 }
 
-/// Plans may follow each other within seconds.
+/// Returns options with short cooldowns, so that plans can follow each other within seconds.
 fn quick() -> Options {
     let policy = vec![
         (r#"cooldown = "5m""#, r#"cooldown = "20s""#),
@@ -78,14 +80,14 @@ fn quick() -> Options {
     Options { policy, ..Options::default() }
 }
 
-/// Puts a listener into its seat; the file that it writes.
+/// Replaces replica [`LISTENER`] with the listener. Returns the file in which it records frames.
 fn listen(cluster: &mut Cluster) -> PathBuf {
     let wire = cluster.folder().join("wire.bin");
     let mut listener = Command::new(adversaries::program());
     cluster.kill(&[LISTENER]);
     listener.arg("listener").arg("--wire").arg(&wire).arg("--config").arg(cluster.replica_file(LISTENER));
     cluster.put_in_place(LISTENER, listener);
-    cluster.eventually("the listener to hear something", || {
+    cluster.eventually("the listener to receive a frame", || {
         fs::metadata(&wire).is_ok_and(|file| file.len() > 0).then_some(())
     });
     wire
@@ -95,14 +97,15 @@ fn height(cluster: &Cluster, place: usize) -> Option<u64> {
     Some(cluster.status(place)?.height.number())
 }
 
-/// Waits until a replica has committed something above a height; how long that took.
+/// Waits until a replica has committed a block above height `above`, and returns the elapsed time.
 fn commits_above(cluster: &Cluster, place: usize, above: u64) -> Millis {
     let watch = Stopwatch::start();
     cluster.eventually("a new block", || (height(cluster, place)? > above).then_some(()));
     watch.elapsed()
 }
 
-/// Ends all replicas and looks at everything that they signed and stored.
+/// Stops all replicas and asserts that their signed statements do not conflict. Returns the statements and
+/// the database contents.
 fn no_contradiction(cluster: &mut Cluster, wire: &Path) -> (Statements, Vec<Knowledge>) {
     cluster.end_replicas();
     let committee = journal::member(&cluster.replica_file(0)).root.committee().clone();
@@ -117,7 +120,7 @@ fn statements_of(cluster: &Cluster, wire: &Path, committee: Committee) -> Statem
     statements.wire(wire);
     for place in 0..REPLICAS {
         let signed = journal::read(&cluster.replica_file(place));
-        let replica = ReplicaIndex::new(u16::try_from(place).expect("it is small"));
+        let replica = ReplicaIndex::new(u16::try_from(place).expect("the value is within the limit"));
         statements.journal(replica, &signed);
     }
     statements
@@ -138,7 +141,7 @@ fn replicas_killed_at_any_moment_under_pbft() {
     kill_at_any_moment(Protocol::Pbft, &["prepare", "commit", "suspicion", "view change", "new view"]);
 }
 
-/// Moves the cluster to an epoch with this protocol, unless it agrees by that already.
+/// Moves the cluster to a new epoch that uses `protocol`, unless it already uses that protocol.
 fn agree_by(cluster: &Cluster, protocol: Protocol) {
     if protocol == Protocol::default() {
         return;
@@ -146,7 +149,8 @@ fn agree_by(cluster: &Cluster, protocol: Protocol) {
     let http: Vec<_> = (0..REPLICAS).map(|place| cluster.http(place)).collect();
     let run = |command: &str| asking(&http, cluster.folder(), &[], command);
     let said = run(&format!("cluster propose next.toml --protocol {}", protocol.name()));
-    let fingerprint = said.rsplit(": ").next().expect("it is last").trim().replace(' ', "");
+    let fingerprint =
+        said.rsplit(": ").next().expect("the output ends with the fingerprint").trim().replace(' ', "");
     for owner in 0..3 {
         let flags =
             format!("--owner-key owners/owner-{owner}.key --root root-2.json --fingerprint {fingerprint}");
@@ -160,8 +164,9 @@ fn agree_by(cluster: &Cluster, protocol: Protocol) {
     }
 }
 
-/// Replicas contradict nothing, and lose nothing that was acknowledged. The listener must hear the protocol's `kinds` of statements.
-#[expect(clippy::print_stdout, reason = "the figures are for people")]
+/// Kills replicas at random moments, and checks that none equivocates and that no acknowledged request is
+/// lost. The listener must receive each of the protocol's statement `kinds`.
+#[expect(clippy::print_stdout, reason = "the test prints measurements")]
 fn kill_at_any_moment(protocol: Protocol, kinds: &[&str]) {
     let kills = std::env::var("QUORATE_KILLS").ok().and_then(|kills| kills.parse().ok()).unwrap_or(KILLS);
     let mut cluster = Cluster::start(&quick());
@@ -170,17 +175,18 @@ fn kill_at_any_moment(protocol: Protocol, kinds: &[&str]) {
     let wire = listen(&mut cluster);
     let addresses = KILLED.iter().map(|place| cluster.http(*place)).collect();
     let client = Client::start(cluster.folder(), addresses);
-    // A leader stays away until it is replaced, which a quick restart does not force.
-    let view = cluster.status(0).expect("it runs").view.number();
-    let leader = (usize::try_from(view).expect("it is small") % REPLICAS).min(KILLED.len() - 1);
+    // Keep a leader down until it is replaced. A quick restart would not force a view change.
+    let view = cluster.status(0).expect("the process is running").view.number();
+    let leader =
+        (usize::try_from(view).expect("the value is within the limit") % REPLICAS).min(KILLED.len() - 1);
     let other = (leader + 1) % KILLED.len();
     cluster.kill(&[leader]);
-    commits_above(&cluster, other, height(&cluster, other).expect("it runs") + 8);
+    commits_above(&cluster, other, height(&cluster, other).expect("the process is running") + 8);
     cluster.restart(leader);
     let (mut choices, mut killed, mut rounds, mut slowest) = (Choices(7), 0, 0, Millis::ZERO);
     while killed < kills {
         engine.wait_for_slots(if rounds % 4 < 2 { BACKLOG } else { 0 });
-        // The moment of the kill is what is drawn.
+        // This sleep randomizes the moment of the kill.
         std::thread::sleep(Duration::from_millis(choices.pick(300)));
         let victims = choices.victims();
         let before = KILLED.iter().filter_map(|place| height(&cluster, *place)).max().unwrap_or(0);
@@ -204,7 +210,7 @@ fn kill_at_any_moment(protocol: Protocol, kinds: &[&str]) {
     });
     drop(engine);
     let (statements, stored) = no_contradiction(&mut cluster, &wire);
-    let common = stored.iter().map(|one| one.height).min().expect("there are three");
+    let common = stored.iter().map(|one| one.height).min().expect("there are three databases");
     let rows: Vec<usize> = stored.iter().map(|one| one.agree(&stored[0], common)).collect();
     for one in &stored {
         for acknowledged in &acknowledged {
@@ -217,7 +223,7 @@ fn kill_at_any_moment(protocol: Protocol, kinds: &[&str]) {
     assert!(evidence.is_empty(), "honest replicas are accused: {evidence:?}");
     let heard = &statements.heard;
     for kind in ["proposal", "report", "endorsement"].iter().chain(kinds) {
-        assert!(heard.contains_key(kind), "the listener heard no {kind}: {heard:?}");
+        assert!(heard.contains_key(kind), "the listener received no {kind}: {heard:?}");
     }
     println!(
         "{killed} kills in {rounds} rounds; {} statements of {REPLICAS} replicas, heard {heard:?}; height {common}, {} seen \
@@ -229,13 +235,13 @@ fn kill_at_any_moment(protocol: Protocol, kinds: &[&str]) {
     );
 }
 
-/// How a disk fails, and what the replica says of it.
+/// An injected disk error, and the message that the replica must print for it.
 struct DiskFault {
     syscall: &'static str,
     error: &'static str,
-    /// From which of a thread's calls on the journal on.
+    /// The number of the first call that fails, counting each thread's calls on the journal.
     from: usize,
-    /// Among what the replica says at its end.
+    /// Substrings that the replica must print before it exits.
     says: &'static [&'static str],
 }
 
@@ -244,7 +250,7 @@ const DISK_FAULTS: [DiskFault; 5] = [
     DiskFault { syscall: "write", error: "ENOSPC", from: 60, says: &FULL },
     DiskFault { syscall: "write", error: "EIO", from: 60, says: &STOPPED },
     DiskFault { syscall: "fdatasync", error: "ENOSPC", from: 40, says: &FULL },
-    // The folder is synced when the journal is opened: the replica does not begin to vote.
+    // The directory is synced when the journal is opened, so the replica fails before it starts voting.
     DiskFault {
         syscall: "fsync",
         error: "EIO",
@@ -282,7 +288,7 @@ fn a_replica_whose_disk_fails_stops_with_the_cause_and_goes_on_without_a_contrad
         let command = on_failing_disk(&cluster, victim, fault);
         cluster.put_in_place(victim, command);
         let status = cluster.successor_ended(victim);
-        let said = fs::read(&log).expect("the replica writes it");
+        let said = fs::read(&log).expect("the replica wrote its log");
         let said = String::from_utf8_lossy(&said[usize::try_from(said_before).expect("logs are small")..])
             .into_owned();
         let what = format!("{} {}", fault.syscall, fault.error);
@@ -290,25 +296,25 @@ fn a_replica_whose_disk_fails_stops_with_the_cause_and_goes_on_without_a_contrad
         for words in fault.says {
             assert!(said.contains(words), "{what}: {words:?} is not in {said}");
         }
-        let before = height(&cluster, KILLED[0]).expect("the others go on");
+        let before = height(&cluster, KILLED[0]).expect("the other replicas keep running");
         cluster.restart(victim);
         commits_above(&cluster, victim, before);
     }
     drop(engine);
     let (statements, stored) = no_contradiction(&mut cluster, &wire);
-    let common = stored.iter().map(|one| one.height).min().expect("there are three");
+    let common = stored.iter().map(|one| one.height).min().expect("there are three databases");
     for one in &stored {
         one.agree(&stored[0], common);
     }
     assert!(statements.count() > 0);
 }
 
-/// A replica under `strace`, which lets calls on its journal fail.
+/// Returns a command that runs a replica under `strace`, which makes system calls on its journal fail.
 fn on_failing_disk(cluster: &Cluster, place: usize, fault: &DiskFault) -> Command {
-    /// Segments that may begin meanwhile.
+    /// The number of segments that the replica may create during the run.
     const SEGMENTS: u64 = 64;
     let folder = journal::folder(&cluster.replica_file(place));
-    let names = fs::read_dir(&folder).expect("the replica made it");
+    let names = fs::read_dir(&folder).expect("the replica created the journal directory");
     let newest = names
         .filter_map(|name| name.ok()?.file_name().to_str()?.strip_suffix(".journal")?.parse::<u64>().ok())
         .max()
@@ -334,11 +340,12 @@ fn a_replica_that_stands_still_for_longer_than_its_views_last_stops_nothing_and_
     engine.wait_for_slots(BACKLOG);
     let wire = listen(&mut cluster);
     let client = Client::start(cluster.folder(), vec![cluster.http(KILLED[0])]);
-    let before = cluster.status(KILLED[0]).expect("it runs");
+    let before = cluster.status(KILLED[0]).expect("the process is running");
     processes::signal(cluster.replica_process(still), Signal::STOP);
-    // In as many views as there are replicas, each leads once; views that it led have ended without it.
+    // Each replica leads once in every `REPLICAS` views, so this waits until views led by the frozen replica
+    // have ended without it.
     let (mut newest, mut watch, mut longest) = (before.height.number(), Stopwatch::start(), Millis::ZERO);
-    cluster.eventually("blocks while a replica stands still", || {
+    cluster.eventually("new blocks while a replica is frozen", || {
         let status = cluster.status(KILLED[0])?;
         if status.height.number() > newest {
             newest = status.height.number();
@@ -350,15 +357,15 @@ fn a_replica_that_stands_still_for_longer_than_its_views_last_stops_nothing_and_
     });
     processes::signal(cluster.replica_process(still), Signal::CONT);
     commits_above(&cluster, still, newest);
-    let signed = cluster.status(still).expect("it runs").height.number();
+    let signed = cluster.status(still).expect("the process is running").height.number();
     commits_above(&cluster, still, signed);
     assert!(!client.end().is_empty(), "the others acknowledged meanwhile");
     drop(engine);
     let (statements, stored) = no_contradiction(&mut cluster, &wire);
-    let common = stored.iter().map(|one| one.height).min().expect("there are three");
+    let common = stored.iter().map(|one| one.height).min().expect("there are three databases");
     for one in &stored {
         one.agree(&stored[0], common);
     }
     assert!(statements.heard.contains_key("timeout"), "its views timed out");
-    println!("a replica stood still: the longest the others went without a block was {longest}");
+    println!("a replica was frozen: the longest the others went without a block was {longest}");
 }

@@ -1,7 +1,7 @@
-//! Operators' requests to a cluster of real processes: a stop in the middle of an incident, a resume, what is replayed, and
-//! keys of agents.
+//! Tests operator requests against a cluster of real processes: a stop during an incident, a resume, replayed
+//! requests, and agent keys.
 //!
-//! Invariant: every wait is for a condition, none is for a time.
+//! Invariant: the tests wait for conditions, never for a fixed time.
 
 use std::{
     fs::{self, File},
@@ -28,7 +28,7 @@ use serde_json::Value;
 /// A backlog that breaks the example policy's threshold of 20.
 const BACKLOG: i64 = 30;
 
-/// Plans may follow each other within seconds.
+/// Returns options with short cooldowns, so that plans can follow each other within seconds.
 fn quick() -> Options {
     let policy = vec![
         (r#"cooldown = "5m""#, r#"cooldown = "20s""#),
@@ -38,46 +38,48 @@ fn quick() -> Options {
     Options { policy, ..Options::default() }
 }
 
-/// Runs a command of an operator against all replicas.
+/// Runs an operator's command against all replicas.
 fn operate(cluster: &Cluster, operator: usize, words: &[&str]) -> Output {
     cluster.command(Some(operator), words).output().expect("the command runs")
 }
 
-/// What a command that succeeded told.
+/// Asserts that a command succeeded, and returns its last line of output as JSON.
 fn told(output: &Output) -> Value {
     assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
     let lines = String::from_utf8_lossy(&output.stdout);
-    serde_json::from_str(lines.lines().last().unwrap_or_default()).expect("it tells JSON objects")
+    serde_json::from_str(lines.lines().last().unwrap_or_default()).expect("the command prints JSON objects")
 }
 
-/// The command was refused, and says these words.
+/// Asserts that the command was refused, and that its error contains `words`.
 fn refused(output: &Output, words: &str) {
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(4), "{said}");
     assert!(said.contains(words), "{words:?} is not in {said}");
 }
 
-/// The target's mode, its newest plan, and who stopped it, as a replica says.
+/// Returns a replica's view of the target: its mode, the sequence number of its newest plan, and the
+/// operators who stopped it.
 fn target(cluster: &Cluster, place: usize) -> Option<(Mode, u64, Vec<String>)> {
     let line = line_of(cluster.status(place)?);
     let stops = line.stopped_by.into_iter().map(|stop| stop.operator).collect();
     Some((line.mode, line.seq.number(), stops))
 }
 
-/// Waits until every replica shows it. What an operator's command has told is true at f+1 of them; the others may be behind.
+/// Waits until every replica's status satisfies `is_shown`. An operator command's result holds on f+1
+/// replicas, but the others may lag.
 fn everywhere(cluster: &Cluster, what: &str, is_shown: impl Fn(StatusSnapshot) -> bool) {
     cluster.eventually(&format!("every replica to show {what}"), || {
         (0..REPLICAS).all(|place| cluster.status(place).is_some_and(&is_shown)).then_some(())
     });
 }
 
-/// What a status says of the target.
+/// Returns the target's entry in a replica's status.
 fn line_of(status: StatusSnapshot) -> TargetStatus {
     let line = status.targets.into_iter().find(|line| line.target.as_str() == TARGET);
     line.expect("the cluster has the target")
 }
 
-/// An agent of the test's own, with a pool of three slots.
+/// An agent process that the test starts itself, with a pool of three slots.
 struct OwnAgent {
     process: Child,
     events: PathBuf,
@@ -95,7 +97,7 @@ impl OwnAgent {
             command.args(["--replica", &format!("http://{}", cluster.http(place))]);
         }
         command.env(END_WITH_PARENT, "1").stdin(Stdio::piped());
-        command.stdout(File::create(&events).expect("the folder is ours"));
+        command.stdout(File::create(&events).expect("the test directory is writable"));
         Self { process: command.spawn().expect("the agent starts"), events }
     }
 
@@ -108,7 +110,7 @@ impl OwnAgent {
 
 impl Drop for OwnAgent {
     fn drop(&mut self) {
-        // It may have ended by itself; then there is nothing left to end.
+        // The process may already have exited, so errors are ignored.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
@@ -116,7 +118,7 @@ impl Drop for OwnAgent {
 
 #[test]
 fn a_stop_reaches_an_agent_that_has_not_yet_applied_and_a_resume_lets_only_the_next_plan_through() {
-    // The target's agent is the test's own, so that the plan is logged before any agent is there to apply it.
+    // The test starts the target's agent itself, so that the plan is logged before any agent can apply it.
     let key = SecretKey::from_seed(&[77; 32]);
     let agent_line =
         format!("plans_per_hour = 600\nagent = \"{}\"", Digest::from_bytes(key.public().to_bytes()));
@@ -127,27 +129,28 @@ fn a_stop_reaches_an_agent_that_has_not_yet_applied_and_a_resume_lets_only_the_n
     engine.wait_for_slots(BACKLOG);
     cluster.told("r0", "plan_logged", |_| true);
 
-    // An operator of another owner stops it; the head that says so is certified when the command ends.
+    // An operator of another owner stops the target. The head that records the stop is certified before the
+    // command exits.
     let stopped = told(&operate(&cluster, 1, &["stop", "--target", TARGET]));
     let line = &stopped["targets"][0];
     assert_eq!((&line["target"], &line["mode"]), (&TARGET.into(), &"hold".into()));
     assert!(line["head"].as_u64() > Some(0) && line["signers"].as_u64() >= Some(3), "{line}");
     everywhere(&cluster, "the stop", |status| line_of(status).mode == Mode::Hold);
-    let (mode, held, stops) = target(&cluster, 0).expect("it answers");
+    let (mode, held, stops) = target(&cluster, 0).expect("the request gets a response");
     assert_eq!((mode, stops), (Mode::Hold, vec!["operator-1".to_owned()]));
     assert!(held > 0);
     let key_file = cluster.folder().join("own-agent.key");
-    write_secret_key(&key_file, &key).expect("the folder is ours");
+    write_secret_key(&key_file, &key).expect("the test directory is writable");
     let agent = OwnAgent::start(&cluster, &key_file);
-    cluster.eventually("the agent to say that it is on hold", || {
+    cluster.eventually("the agent to report that it is on hold", || {
         let idle = agent.events("idle");
         idle.iter().any(|idle| idle["why"].as_str().is_some_and(|why| why.contains("on hold"))).then_some(())
     });
 
-    // A replica that was killed still knows it; meanwhile windows close with the symptom, and nothing is planned.
+    // The stop survives a replica's restart. Meanwhile windows close with the symptom, but no plan is made.
     cluster.kill(&[3]);
     cluster.restart(3);
-    cluster.eventually("the restarted replica to know the stop", || {
+    cluster.eventually("the restarted replica to show the stop", || {
         let (mode, seq, stops) = target(&cluster, 3)?;
         (mode == Mode::Hold && seq == held && stops == ["operator-1"]).then_some(())
     });
@@ -155,9 +158,9 @@ fn a_stop_reaches_an_agent_that_has_not_yet_applied_and_a_resume_lets_only_the_n
     cluster.eventually("more windows with the symptom", || {
         (cluster.events("r0", "window_final").len() > closed + 4).then_some(())
     });
-    assert_eq!(target(&cluster, 0).expect("it answers").1, held, "nothing was logged");
+    assert_eq!(target(&cluster, 0).expect("the request gets a response").1, held, "nothing was logged");
 
-    // Another owner's operator may not resume it. The owner's may; the earlier plan stays on hold.
+    // Only an operator of the target's owner may resume it. The earlier plan stays on hold.
     refused(&operate(&cluster, 2, &["resume", "--target", TARGET]), "belongs to owner-0");
     let resumed = told(&operate(&cluster, 0, &["resume", "--target", TARGET]));
     assert_eq!(resumed["request"]["kind"], "resume");
@@ -171,7 +174,7 @@ fn a_stop_reaches_an_agent_that_has_not_yet_applied_and_a_resume_lets_only_the_n
     assert_eq!(target(&cluster, 0).map(|(mode, ..)| mode), Some(Mode::Act));
 }
 
-/// Operators of two owners must approve what the policy plans.
+/// Returns options under which each plan needs approval from operators of two owners.
 fn approved_by_two() -> Options {
     let mut options = quick();
     options.policy.push((
@@ -204,12 +207,12 @@ fn a_plan_reaches_its_agent_only_when_operators_of_two_owners_have_approved_it()
     assert_eq!((&shown["event"], &shown["plan"]["target"]), (&"awaiting".into(), &TARGET.into()));
     assert_eq!(told(&first)["targets"][0]["mode"], "waiting", "the target's owner is missing");
     refused(&operate(&cluster, 2, &["plan", "approve", name]), "operators of other owners must");
-    assert!(cluster.events(AGENT, "applied").is_empty(), "nothing is applied on one owner's word");
+    assert!(cluster.events(AGENT, "applied").is_empty(), "one owner's approval is not enough");
     assert_eq!(told(&operate(&cluster, 0, &["plan", "approve", name]))["targets"][0]["mode"], "act");
     let applied = cluster.told(AGENT, "applied", |_| true);
     assert_eq!(applied["seq"], logged["cycle"]);
 
-    // The next one is withdrawn by one operator.
+    // A single operator rejects the next plan.
     let next = cluster.told("r0", "plan_logged", |next| next["cycle"].as_u64() > logged["cycle"].as_u64());
     everywhere(&cluster, "that the next plan waits", |status| awaits(status, &next));
     let name = next["digest"].as_str().expect("it names the plan");
@@ -219,15 +222,15 @@ fn a_plan_reaches_its_agent_only_when_operators_of_two_owners_have_approved_it()
     answers_as_described(&cluster);
 }
 
-/// What a replica with a history answers is what the API's document says.
+/// Asserts that the responses of a replica with some history match the OpenAPI document.
 fn answers_as_described(cluster: &Cluster) {
     let document: Value = serde_json::from_str(OPENAPI).expect("it is JSON");
-    let paths = document["paths"].as_object().expect("paths have names").iter();
+    let paths = document["paths"].as_object().expect("the document lists paths").iter();
     let fetched = paths.filter(|(path, methods)| methods.get("get").is_some() && !path.contains('{'));
     let plans = format!("/v1/plans?target={TARGET}");
     let targets = fetched.map(|(path, _)| if path == "/v1/plans" { plans.as_str() } else { path });
     for target in targets.chain(["/v1/roots/1", "/v1/roots/9"]) {
-        let (status, body) = http::ask(cluster.http(0), target).expect("it answers");
+        let (status, body) = http::ask(cluster.http(0), target).expect("the request gets a response");
         assert_eq!(openapi::objection(&document, ("GET", target), (status, None), &body), None);
     }
 }
@@ -238,13 +241,13 @@ fn a_replayed_resume_lifts_no_later_stop() {
     let _engine = cluster.engine();
     cluster.told("r0", "window_final", |told| told["series"] != 0 && told["reports"] == REPLICAS);
     told(&operate(&cluster, 0, &["stop", "--all", "--revoke"]));
-    // The resume as it goes over the wire, for whoever listens.
+    // Build the resume request as an eavesdropper would capture it.
     let layout = Layout::of(cluster.folder().to_owned());
-    let root = fs::read(layout.root()).expect("the cluster is founded");
-    let root = VerifiedRoot::first(&root).expect("the cluster runs with it");
+    let root = fs::read(layout.root()).expect("the cluster was created");
+    let root = VerifiedRoot::first(&root).expect("the root is valid");
     let counter = quorate_runtime::clock::wall_clock().as_millis();
     let target_id = TargetId::new(TARGET).expect("a valid name");
-    let stop = cluster.eventually("r0 to say who stopped the target", || {
+    let stop = cluster.eventually("r0 to show who stopped the target", || {
         line_of(cluster.status(0)?).stopped_by.into_iter().next()
     });
     let resume = OperatorRequest {
@@ -268,29 +271,30 @@ fn a_replayed_resume_lifts_no_later_stop() {
         let outcome: Value = serde_json::from_slice(&answer).ok()?;
         (outcome["status"] == "committed").then_some(())
     });
-    assert_eq!(target(&cluster, 2).expect("it answers").2, [""; 0]);
+    assert_eq!(target(&cluster, 2).expect("the request gets a response").2, [""; 0]);
 
     told(&operate(&cluster, 0, &["stop", "--target", TARGET]));
     everywhere(&cluster, "the later stop", |status| line_of(status).mode == Mode::Hold);
     for place in 0..REPLICAS {
-        // It is told what became of the first, and is not ordered again.
+        // The replay gets the outcome of the first submission, and is not ordered again.
         assert_eq!(send(place).map(|(status, _)| status), Some(200), "r{place}");
     }
-    // One that was signed before that stop and withheld until after it lifts nothing, though it is in time.
+    // A resume that was signed before this stop and submitted after it has no effect, although it has not
+    // expired.
     let counter_now = quorate_runtime::clock::wall_clock().as_millis();
     let withheld = OperatorRequest { counter: counter_now, ..resume.clone() };
     let late = http::post(cluster.http(0), "/v1/operator-requests", &withheld.sign(&key).to_json());
-    let (status, answer) = late.expect("it answers");
+    let (status, answer) = late.expect("the request gets a response");
     assert_eq!(status, 409);
     assert!(String::from_utf8_lossy(&answer).contains("after the stops that this resume names"));
     let older = OperatorRequest { counter: counter - 1, ..resume };
     let replayed = http::post(cluster.http(1), "/v1/operator-requests", &older.sign(&key).to_json());
-    let (status, answer) = replayed.expect("it answers");
+    let (status, answer) = replayed.expect("the request gets a response");
     assert_eq!(status, 409);
-    assert!(String::from_utf8_lossy(&answer).contains("is not above"), "it says what to do");
-    assert_eq!(target(&cluster, 1).expect("it answers").2, ["operator-0"]);
+    assert!(String::from_utf8_lossy(&answer).contains("is not above"), "the error explains what to do");
+    assert_eq!(target(&cluster, 1).expect("the request gets a response").2, ["operator-0"]);
     refused(&operate(&cluster, 0, &["stop", "--all", "--counter", "5"]), "--counter");
-    // A request that was signed where the clock was a year ahead locks nobody out.
+    // A request signed on a machine whose clock is a year ahead does not lock the operator out.
     let ahead = (quorate_runtime::clock::wall_clock().as_millis() + 31_536_000_000).to_string();
     told(&operate(&cluster, 1, &["stop", "--all", "--counter", &ahead]));
     told(&operate(&cluster, 1, &["stop", "--all"]));
@@ -314,13 +318,13 @@ fn receipts_count_from_an_enrolled_key_and_from_no_other() {
         let line = cluster.status(place)?.targets.into_iter().find(|line| line.target.as_str() == TARGET)?;
         Some(line.agents.iter().map(Digest::to_string).collect::<Vec<_>>())
     };
-    let spare = made["keyid"].as_str().expect("it told").to_owned();
-    let both = cluster.eventually("all replicas to know the key", || {
+    let spare = made["keyid"].as_str().expect("the output has the key ID").to_owned();
+    let both = cluster.eventually("all replicas to list the key", || {
         (0..REPLICAS).all(|place| bound(place).is_some_and(|keys| keys.contains(&spare))).then(|| bound(0))
     });
     let genesis_key = both.into_iter().flatten().find(|keyid| *keyid != spare).expect("the first is bound");
 
-    // The running agent's key is taken back: it acts, and its receipts count no more.
+    // Unbind the running agent's key. The agent still acts, but its receipts are refused.
     told(&operate(&cluster, 0, &["agent", "enroll", "--target", TARGET, "--unbind", &genesis_key]));
     refused(&operate(&cluster, 0, &["agent", "enroll", "--target", TARGET, "--unbind", &spare]), "only key");
     engine.wait_for_slots(BACKLOG);
@@ -332,7 +336,7 @@ fn receipts_count_from_an_enrolled_key_and_from_no_other() {
     assert!(cluster.events("r0", "receipt_logged").is_empty());
 }
 
-/// A policy that acts on a backlog of more than eight tasks, where the example's waits for twenty.
+/// A text replacement that lowers the example policy's backlog threshold from 20 to 8 tasks.
 const EARLIER: (&str, &str) = ("above = \"20\"", "above = \"8\"");
 
 #[test]
@@ -354,14 +358,14 @@ fn policies_change_when_operators_of_enough_owners_have_signed_and_plans_follow_
     let in_force = String::from_utf8(shown.stdout).expect("it is a text");
     assert!(in_force.contains(EARLIER.0), "{in_force}");
     let file = cluster.folder().join("wanted.toml");
-    fs::write(&file, in_force.replace(EARLIER.0, EARLIER.1)).expect("the folder is ours");
+    fs::write(&file, in_force.replace(EARLIER.0, EARLIER.1)).expect("the test directory is writable");
     let file = file.display().to_string();
 
-    // One owner's signature changes nothing yet, and a replica that was killed still knows it.
+    // One owner's signature changes nothing yet, but it is stored on every replica.
     let first = told(&operate(&cluster, 0, &["policy", "apply", &file]));
     assert_eq!((&first["in_force"], &first["owners_missing"]), (&false.into(), &2.into()), "{first}");
     let again = told(&operate(&cluster, 0, &["policy", "apply", &file]));
-    assert_eq!(again["owners_missing"], 2, "twice by one is once: {again}");
+    assert_eq!(again["owners_missing"], 2, "a repeated signature counts once: {again}");
     everywhere(&cluster, "the signature", |status| status.policies.waiting.len() == 1);
     let diff = told(&ask(&["diff", &file]));
     let changed = &diff["changes"]["policies"][0];
@@ -369,15 +373,17 @@ fn policies_change_when_operators_of_enough_owners_have_signed_and_plans_follow_
     assert_eq!(diff["signed_by"], serde_json::json!(["operator-0"]));
     let wanted = diff["policies"].clone();
 
-    // What stands in the genesis for good.
+    // Some genesis parameters can never change.
     let moved = cluster.folder().join("moved.toml");
-    fs::write(&moved, in_force.replace("series_limit = 10000", "series_limit = 9999")).expect("it is ours");
+    fs::write(&moved, in_force.replace("series_limit = 10000", "series_limit = 9999"))
+        .expect("the test owns this file or process");
     let moved = moved.display().to_string();
     refused(&operate(&cluster, 1, &["policy", "apply", &moved]), "series_limit: 10000 -> 9999");
-    // What stands while there is the target.
+    // Some fields of a target cannot change while the target exists.
     let agent = in_force.lines().find(|line| line.starts_with("agent = ")).expect("a target has an agent");
     let other = Digest::from_bytes(SecretKey::from_seed(&[9; 32]).public().to_bytes());
-    fs::write(&moved, in_force.replace(agent, &format!("agent = \"{other}\""))).expect("it is ours");
+    fs::write(&moved, in_force.replace(agent, &format!("agent = \"{other}\"")))
+        .expect("the test owns this file or process");
     refused(&ask(&["diff", &moved]), "but not another kind, unit, owner or first agent");
 
     told(&operate(&cluster, 1, &["policy", "apply", &file]));
@@ -390,13 +396,14 @@ fn policies_change_when_operators_of_enough_owners_have_signed_and_plans_follow_
     cluster.kill(&[2]);
     cluster.restart(2);
     for place in 0..REPLICAS {
-        let policies = cluster.eventually("every replica to go by the new policies", || {
+        let policies = cluster.eventually("every replica to use the new policies", || {
             let policies = cluster.status(place)?.policies;
             (wanted == policies.in_force.to_string()).then_some(policies)
         });
         assert_eq!((policies.signed_by.len(), policies.waiting.len()), (3, 0), "r{place}");
     }
-    // The plan follows from the bundle alone, which holds the policies that were in force.
+    // The plan can be replayed from the bundle alone, because the bundle contains the policies that were in
+    // force.
     let cycle = logged["cycle"].to_string();
     let replica = format!("http://{}", cluster.http(1));
     let replayed = quorate().args(["plan", "replay", &cycle, "--replica", &replica]).output();
@@ -416,7 +423,7 @@ fn an_owner_narrows_its_target_alone_and_a_new_one_takes_enough_owners_and_its_o
     };
     let file = cluster.folder().join("wanted.toml");
     let apply = |operator, text: &str| {
-        fs::write(&file, text).expect("the folder is ours");
+        fs::write(&file, text).expect("the test directory is writable");
         operate(&cluster, operator, &["policy", "apply", &file.display().to_string()])
     };
     let first = in_force();
@@ -442,7 +449,7 @@ fn an_owner_narrows_its_target_alone_and_a_new_one_takes_enough_owners_and_its_o
 
     // The target is removed and added again. Only the third signature puts each change in force.
     for (text, is_there) in [(&narrowed, false), (&wanted, true)] {
-        fs::write(&file, text).expect("the folder is ours");
+        fs::write(&file, text).expect("the test directory is writable");
         for (operator, missing) in [(1, 2), (3, 1), (0, 0)] {
             let progress =
                 told(&operate(&cluster, operator, &["policy", "apply", &file.display().to_string()]));

@@ -1,9 +1,11 @@
-//! What clients really send, through the real door on a real socket: every request of the recorded SDKs and of
-//! the hand-made edge cases (`tests/data/otlp-sdk.otlp.gz`), with its path, content type, encoding and framing.
+//! Sends real client traffic to the ingest endpoint over a real socket. It replays every request of the
+//! recorded SDKs and of the synthetic edge cases (`tests/data/otlp-sdk.otlp.gz`), with its path, content
+//! type, encoding and framing.
 //!
-//! What is expected of a request stands beside it in the recording: the status that was suggested, and how many
-//! points the reference decoder finds. `DIFFERENT` names each request that is answered or counted otherwise,
-//! and why. Every point is counted or refused with a reason: their sum is always the reference's number.
+//! The recording stores the expectations next to each request: the suggested status, and the number of points
+//! that the reference decoder finds. `DIFFERENT` lists each request that is answered or counted differently,
+//! with the reason. Every point is either accepted or refused with a reason, and the two counts always add up
+//! to the reference count.
 
 use std::{collections::BTreeMap, net::SocketAddr, path::Path, time::Duration};
 
@@ -27,21 +29,22 @@ use tokio::{
     sync::watch,
 };
 
-/// Before all samples of the recordings, so that no stream is older than the monitor.
+/// A time before all recorded samples, so that no stream is older than the monitor.
 const STARTED_AT: UnixMillis = UnixMillis::new(1_794_900_000_000);
-/// After all of them, also of those that `just exporters` records anew, but the one from ten years ahead.
+/// A time after all recorded samples, including those that `just exporters` re-records, except the one that
+/// is ten years ahead.
 const NOW: UnixMillis = UnixMillis::new(2_000_000_000_000);
 
-/// One window that holds everything, so that what a case adds up to can be looked at.
+/// A window length that covers all samples, so that each case has a single total.
 const ENDLESS: Millis = Millis::new(u64::MAX);
 
-/// How many points are refused, and why.
+/// The number of refused points for each reason.
 type Refusals = &'static [(Reason, u64)];
 
-/// The requests that are answered, or whose points are counted, otherwise than the recording suggests: the
-/// case, the status, and which points are refused.
+/// The requests whose response or point count differs from what the recording suggests. Each entry has the
+/// case, the status and the refused points.
 const DIFFERENT: &[(&str, u16, Refusals)] = &[
-    // Answered as suggested, with a point that does not count and the reason in the partial success.
+    // These get the suggested status, but some points are refused. The partial success gives the reason.
     ("handmade-point-without-value", 200, &[(Reason::NoValue, 1)]),
     ("handmade-time-zero", 200, &[(Reason::NoTime, 1)]),
     ("handmade-time-far-future", 200, &[(Reason::Future, 1)]),
@@ -52,8 +55,8 @@ const DIFFERENT: &[(&str, u16, Refusals)] = &[
     ("handmade-temporality-unspecified", 200, &[(Reason::NoTemporality, 1)]),
     ("handmade-start-after-end", 200, &[(Reason::StartAfterTime, 1)]),
     ("handmade-histogram-bad-buckets", 200, &[(Reason::BadBuckets, 1)]),
-    // A 404 would lose all telemetry of an engine whose endpoint has a slash too many or no path, and nobody
-    // reads an exporter's log: it is clear what is meant, so it is taken.
+    // A 404 would drop all telemetry of an engine whose endpoint has an extra slash or no path, and exporter
+    // logs are rarely read. The intent is clear, so these requests are accepted.
     ("handmade-trailing-slash", 200, &[]),
     ("handmade-double-slash", 200, &[]),
     ("handmade-base-path-post", 200, &[]),
@@ -72,7 +75,7 @@ fn note<'a>(request: &'a RecordedRequest, name: &str) -> &'a str {
     request.notes.get(name).and_then(serde_json::Value::as_str).unwrap_or_default()
 }
 
-/// A door with a monitor of its own.
+/// An ingest endpoint with its own monitor.
 struct Door {
     address: SocketAddr,
     monitor: MonitorHandle,
@@ -90,7 +93,8 @@ impl Door {
             share: ShareLimits::DEFAULT,
         };
         let (monitor, _) = task::spawn(Monitor::new(parameters, STARTED_AT), || NOW);
-        // An answer that is not waited for does not say what is refused, and this machine may be slow.
+        // Use a long timeout, because this machine may be slow and a response sent before ingestion finishes
+        // does not list the refused points.
         let (router, _) = door::patient_routes(monitor.clone(), Duration::from_secs(60));
         let listener = server::listen(([127, 0, 0, 1], 0).into()).await.expect("a port is free");
         let address = listener.local_addr().expect("it listens");
@@ -100,10 +104,10 @@ impl Door {
     }
 
     async fn post(&self, request: &RecordedRequest) -> DoorAnswer {
-        let mut stream = TcpStream::connect(self.address).await.expect("the door listens");
-        stream.write_all(&as_sent(request)).await.expect("the door reads");
+        let mut stream = TcpStream::connect(self.address).await.expect("the endpoint accepts connections");
+        stream.write_all(&as_sent(request)).await.expect("the endpoint reads the request");
         let mut bytes = Vec::new();
-        stream.read_to_end(&mut bytes).await.expect("the door answers");
+        stream.read_to_end(&mut bytes).await.expect("the endpoint responds");
         DoorAnswer::parse(&bytes)
     }
 
@@ -117,7 +121,7 @@ impl Door {
     }
 }
 
-/// The request's bytes on the wire.
+/// Returns the request's bytes as they are sent on the wire.
 fn as_sent(request: &RecordedRequest) -> Vec<u8> {
     let mut bytes = format!("POST {} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n", request.path);
     for (name, value) in
@@ -150,7 +154,7 @@ struct DoorAnswer {
 
 impl DoorAnswer {
     fn parse(bytes: &[u8]) -> Self {
-        let end = bytes.windows(4).position(|four| four == b"\r\n\r\n").expect("the answer has a head");
+        let end = bytes.windows(4).position(|four| four == b"\r\n\r\n").expect("the response has headers");
         let head = String::from_utf8_lossy(&bytes[..end]).to_ascii_lowercase();
         let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("it has a status");
         let content_type = head.lines().find_map(|line| line.strip_prefix("content-type: "));
@@ -161,7 +165,8 @@ impl DoorAnswer {
         }
     }
 
-    /// How many points the answer says are refused; it has the form of the request.
+    /// Returns the number of refused points that the response reports. The response has the same format as
+    /// the request.
     fn rejected_points(&self, json: bool) -> u64 {
         if json {
             let body: serde_json::Value = serde_json::from_slice(&self.body).expect("the answer is JSON");
@@ -206,7 +211,7 @@ async fn every_recorded_request_is_answered_as_it_should_be_and_all_its_points_a
             let expected = (points - refused, rejected.iter().copied().collect());
             assert_eq!(door.counted(), expected, "{what}: {}", note(request, "why"));
         } else {
-            assert!(!answer.body.is_empty(), "{what} says nothing");
+            assert!(!answer.body.is_empty(), "{what} has an empty response body");
             assert_eq!(door.counted(), (0, BTreeMap::new()), "{what}");
         }
         requests += 1;
@@ -216,12 +221,12 @@ async fn every_recorded_request_is_answered_as_it_should_be_and_all_its_points_a
     assert!(different.is_empty(), "no such case: {different:?}");
 }
 
-/// What a series adds up to over all requests of a case.
+/// The expected total of a series over all requests of a case.
 #[derive(Clone, Copy, Debug)]
 enum Adds {
-    /// A sum rose by so much.
+    /// A sum increased by this amount.
     Rise(&'static str),
-    /// A histogram gained so many values, with this sum.
+    /// A histogram gained this many values, with this sum.
     Values(u64, &'static str),
     /// The newest value of a level.
     Last(&'static str),
@@ -251,10 +256,10 @@ impl Adds {
     }
 }
 
-/// A series' name, one of its attributes or none, and what it adds up to.
+/// A series name, an optional attribute to match, and the expected total.
 type Expected = (&'static str, Option<(&'static str, &'static str)>, Adds);
 
-/// By the beginning of the cases' names.
+/// The expected series, by prefix of the case name.
 const ADDS_UP: &[(&str, &[Expected])] = &[
     (
         "kinds-",
@@ -263,7 +268,7 @@ const ADDS_UP: &[(&str, &[Expected])] = &[
             ("tasks.finished", Some(("state", "failed")), Adds::Rise("4")),
             ("task.duration", None, Adds::Values(15, "18")),
             ("cpu.seconds", None, Adds::Rise("0.75")),
-            // A sum that may fall comes as its level also from clients that export changes.
+            // A non-monotonic sum is exported as its current value, even by clients that export deltas.
             ("tasks.active", None, Adds::Last("1")),
             ("queue.depth", None, Adds::Last("14")),
             ("loop.iterations", None, Adds::Rise("300")),
@@ -335,7 +340,8 @@ fn find<'a>(
     found.next().unwrap_or_else(|| panic!("there is no {name} {attribute:?} in {:?}", series.keys()))
 }
 
-/// `just exporters` lets each client do the same: two jobs before each of three exports, of 1.5 s each, with four slots.
+/// `just exporters` gives each client the same workload: four slots, and two jobs of 1.5 s before each of
+/// three exports.
 #[tokio::test]
 async fn exporters_of_any_version_lose_nothing_with_their_own_defaults() {
     let requests = recorded("exporters.otlp.gz");
@@ -354,7 +360,7 @@ async fn exporters_of_any_version_lose_nothing_with_their_own_defaults() {
         assert!(accepted > 0 && refused.is_empty(), "{client}: {refused:?}");
         let series = door.series().await;
         let expected: &[Expected] = if client.starts_with("prometheus") {
-            // It scrapes once a minute: of two scrapes the first is the baseline.
+            // Prometheus scrapes once a minute. The first of the two scrapes only sets the baseline.
             &[("jobs_total", None, Adds::Rise("2")), ("slots", None, Adds::Last("4"))]
         } else {
             &[
@@ -368,7 +374,7 @@ async fn exporters_of_any_version_lose_nothing_with_their_own_defaults() {
             assert!(adds.up_to(found), "{client}: {name} is {found:?}, not {adds:?}");
         }
     }
-    // vmagent first tries a protocol of its own, and goes on with Prometheus' after this answer.
+    // vmagent first tries its own protocol, and falls back to the Prometheus protocol after this response.
     let prometheus = requests.iter().find(|request| request.path == "/api/v1/write").expect("it is there");
     let vmagent = RecordedRequest { content_encoding: Some("zstd".to_owned()), ..prometheus.clone() };
     assert_eq!(Door::open().await.post(&vmagent).await.status, 415);

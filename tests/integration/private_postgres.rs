@@ -1,4 +1,5 @@
-//! The private Postgres as processes: what it leaves behind, what a second start finds, what is refused.
+//! Tests the private Postgres server's processes: cleanup on exit, data that survives a restart, and refused
+//! starts.
 
 use std::{
     fs,
@@ -13,13 +14,15 @@ use quorate_dev::postgres::{PostgresError, PrivatePostgres};
 use sqlx::{Connection as _, PgConnection};
 use tempfile::TempDir;
 
-/// Set for the process that [`holds_a_server_until_it_is_killed`] runs in.
+/// The environment variable that passes the data directory to the process that runs
+/// [`holds_a_server_until_it_is_killed`].
 const DATA_DIR_VARIABLE: &str = "QUORATE_TEST_DATA_DIR";
 
-/// A folder that any user may enter: the server is not root's.
+/// Returns a temporary directory that any user may enter, because the server does not run as root.
 fn folder() -> TempDir {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755)).expect("it is ours");
+    let folder = tempfile::tempdir().expect("a temporary directory can be created");
+    fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755))
+        .expect("the test owns this file or process");
     folder
 }
 
@@ -36,14 +39,15 @@ async fn numbers(server: &PrivatePostgres) -> Vec<i32> {
         .expect("it is there")
 }
 
-/// Where the server's socket stands, by its URL.
+/// Returns the directory of the server's socket, parsed from its URL.
 fn socket_folder(server: &PrivatePostgres) -> PathBuf {
     let url = server.url("postgres");
     let host = url.split("host=").nth(1).and_then(|rest| rest.split('&').next()).expect("it has a host");
     PathBuf::from(host.replace("%2F", "/").replace("%2D", "-").replace("%2E", "."))
 }
 
-/// The processes that name this folder on their command line or work in it, by number.
+/// Returns the PID and command line of each process that has this directory in its command line or as its
+/// working directory.
 fn processes_of(folder: &Path) -> Vec<(u32, String)> {
     let entries = fs::read_dir("/proc").expect("processes are listed").flatten();
     let mut found = Vec::new();
@@ -59,13 +63,13 @@ fn processes_of(folder: &Path) -> Vec<(u32, String)> {
     found
 }
 
-/// Waits until no process of the folder is left.
+/// Waits until no process uses the directory.
 fn assert_all_end(folder: &Path) {
     for _ in 0..3_000 {
         if processes_of(folder).is_empty() {
             return;
         }
-        // Between two looks: they are nobody's children here who could be waited for.
+        // Poll, because these processes are not our children and cannot be waited for.
         std::thread::sleep(Duration::from_millis(10));
     }
     panic!("still running: {:?}", processes_of(folder));
@@ -77,7 +81,7 @@ async fn a_second_start_finds_what_the_first_one_kept_and_no_process_is_left_bet
     let data_dir = folder.path().join("not/yet/there");
     let server = PrivatePostgres::start(&data_dir).await.expect("it starts");
     for _ in 0..2 {
-        server.ensure_database("knowledge").await.expect("it is made once");
+        server.ensure_database("knowledge").await.expect("creating the database is idempotent");
     }
     execute(&server, "CREATE TABLE numbers (n integer); INSERT INTO numbers VALUES (7)").await;
     server.stop().await.expect("it stops");
@@ -97,7 +101,7 @@ async fn a_dropped_server_ends_and_a_temporary_one_takes_its_folder_along() {
     let socket = socket_folder(&temporary);
     assert!(socket.join(".s.PGSQL.5432").exists(), "{socket:?}");
     temporary.stop().await.expect("it stops");
-    assert!(!socket.parent().expect("it stood in a folder").exists());
+    assert!(!socket.parent().expect("the socket directory has a parent").exists());
 }
 
 #[tokio::test]
@@ -131,11 +135,11 @@ async fn names_that_would_need_quoting_are_refused() {
     server.stop().await.expect("it stops");
 }
 
-/// Not a test of its own: the process that the next two kill.
+/// Runs a server until it is killed. This is not a real test: the next two tests run it as a child process.
 #[tokio::test]
-#[ignore = "it never ends by itself"]
+#[ignore = "helper process that runs until it is killed"]
 async fn holds_a_server_until_it_is_killed() {
-    let data_dir = std::env::var_os(DATA_DIR_VARIABLE).expect("the caller names a folder");
+    let data_dir = std::env::var_os(DATA_DIR_VARIABLE).expect("the caller sets the data directory");
     let server = PrivatePostgres::start(Path::new(&data_dir)).await.expect("it starts");
     server.ensure_database("knowledge").await.expect("the server answers");
     execute(&server, "CREATE TABLE numbers (n integer); INSERT INTO numbers VALUES (7)").await;
@@ -144,7 +148,7 @@ async fn holds_a_server_until_it_is_killed() {
 }
 
 fn holder(data_dir: &Path) -> Child {
-    let mut child = Command::new(std::env::current_exe().expect("the test knows its file"))
+    let mut child = Command::new(std::env::current_exe().expect("the test binary has a path"))
         .args(["--exact", "private_postgres::holds_a_server_until_it_is_killed", "--ignored", "--nocapture"])
         .env(DATA_DIR_VARIABLE, data_dir)
         .stdout(Stdio::piped())
@@ -166,8 +170,8 @@ async fn the_server_ends_with_a_process_that_is_killed() {
     let folder = folder();
     let mut holder = holder(folder.path());
     assert!(!processes_of(folder.path()).is_empty());
-    holder.kill().expect("it is ours");
-    holder.wait().expect("it is ours");
+    holder.kill().expect("the test owns this file or process");
+    holder.wait().expect("the test owns this file or process");
     assert_all_end(folder.path());
     let server = PrivatePostgres::start(folder.path()).await.expect("it starts again");
     assert_eq!(numbers(&server).await, [7]);
@@ -181,8 +185,8 @@ async fn a_server_that_outlived_its_process_is_ended_by_the_next_start() {
     let processes = processes_of(folder.path());
     let helper = processes.iter().find(|(_, line)| line.contains("quorate-postgres-lifeline"));
     kill(helper.expect("the helper is running").0);
-    holder.kill().expect("it is ours");
-    holder.wait().expect("it is ours");
+    holder.kill().expect("the test owns this file or process");
+    holder.wait().expect("the test owns this file or process");
     let orphans = processes_of(folder.path());
     assert!(!orphans.is_empty(), "nothing outlived it");
     let server = PrivatePostgres::start(folder.path()).await.expect("it starts again");
@@ -199,7 +203,8 @@ async fn a_process_number_that_now_belongs_to_something_else_does_not_stop_a_sta
     let server = PrivatePostgres::start(folder.path()).await.expect("it starts");
     server.stop().await.expect("it stops");
     let stranger = std::process::id();
-    fs::write(folder.path().join("cluster/postmaster.pid"), format!("{stranger}\n")).expect("it is free");
+    fs::write(folder.path().join("cluster/postmaster.pid"), format!("{stranger}\n"))
+        .expect("nothing else is using it");
     let server = PrivatePostgres::start(folder.path()).await.expect("it starts again");
     server.stop().await.expect("it stops");
 }
@@ -208,10 +213,11 @@ async fn a_process_number_that_now_belongs_to_something_else_does_not_stop_a_sta
 async fn a_folder_that_shuts_the_servers_user_out_is_named() {
     let folder = folder();
     let closed = folder.path().join("closed");
-    fs::create_dir(&closed).expect("it is free");
-    fs::set_permissions(&closed, fs::Permissions::from_mode(0o700)).expect("it is ours");
+    fs::create_dir(&closed).expect("nothing else is using it");
+    fs::set_permissions(&closed, fs::Permissions::from_mode(0o700))
+        .expect("the test owns this file or process");
     match PrivatePostgres::start(&closed.join("data")).await {
-        // Only root's server has another user.
+        // The server runs as a different user only if the test runs as root.
         Ok(server) => server.stop().await.expect("it stops"),
         Err(refused) => {
             let text = refused.to_string();

@@ -1,8 +1,8 @@
-//! The relay as a process: killed with SIGKILL while bodies arrive and a replica is away, started again on its
-//! queue, and asked to end.
+//! Tests the relay as a process: it is killed with SIGKILL while bodies arrive and a replica is down,
+//! restarted on its queue, and shut down gracefully.
 //!
-//! Replicas are doors that note what they get, and once real ones. Invariant: every wait is for a condition, none
-//! is for a time.
+//! Most tests use mock ingest endpoints that record what they receive. The others use real replicas.
+//! Invariant: the tests wait for conditions, never for a fixed time.
 
 use std::{
     collections::BTreeSet,
@@ -30,7 +30,7 @@ fn local(port: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port).into()
 }
 
-/// A replica's door that takes everything and notes it.
+/// A mock of a replica's ingest endpoint that accepts and records every body.
 #[derive(Debug)]
 struct Door {
     seen: Arc<Mutex<BTreeSet<Bytes>>>,
@@ -56,7 +56,7 @@ impl Door {
     }
 }
 
-/// A relay's process. It ends with the test.
+/// A relay process that is killed on drop.
 #[derive(Debug)]
 struct Relay {
     child: Child,
@@ -74,12 +74,12 @@ fn command(queue: &Path, address: SocketAddr, replicas: &[(&str, SocketAddr)]) -
 }
 
 impl Relay {
-    /// Starts it, its output in files beside the queue, and waits until it answers.
+    /// Starts the relay with its output in files next to the queue, and waits until it responds.
     fn start(queue: &Path, address: SocketAddr, replicas: &[(&str, SocketAddr)]) -> Self {
         let mut command = command(queue, address, replicas);
         let log = |kind| {
             let file = File::options().create(true).append(true).open(queue.with_extension(kind));
-            file.expect("the folder is ours")
+            file.expect("the test directory is writable")
         };
         let child = command.stdout(log("out")).stderr(log("err")).spawn().expect("the program starts");
         let relay = Self { child, address };
@@ -100,13 +100,13 @@ impl Relay {
 
 impl Drop for Relay {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Posts different bodies from several threads until this many more are acknowledged; then the relay is killed.
+/// Posts distinct bodies from several threads until `bodies` more are acknowledged, and then kills the relay.
 fn post_until_killed(relay: &mut Relay, acknowledged: &Mutex<BTreeSet<Bytes>>, round: usize, bodies: usize) {
     let (address, count, killed) = (relay.address, AtomicUsize::new(0), AtomicBool::new(false));
     std::thread::scope(|scope| {
@@ -121,7 +121,7 @@ fn post_until_killed(relay: &mut Relay, acknowledged: &Mutex<BTreeSet<Bytes>>, r
                     let body = json!({"resourceMetrics": [{"schemaUrl": format!("{round}/{poster}/{number}/{filling}")}]});
                     let body = body.to_string();
                     if http::post_json(address, "/v1/metrics", body.as_bytes()).is_some() {
-                        acknowledged.lock().expect("nobody panics").insert(body.into());
+                        acknowledged.lock().expect("no thread panicked").insert(body.into());
                         count.fetch_add(1, Relaxed);
                     }
                 }
@@ -136,7 +136,7 @@ fn post_until_killed(relay: &mut Relay, acknowledged: &Mutex<BTreeSet<Bytes>>, r
 
 #[test]
 fn a_relay_that_is_killed_while_bodies_arrive_gives_every_replica_all_that_it_acknowledged() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory can be created");
     let queue = folder.path().join("queue");
     let port = free_ports(3);
     let (address, up, away) = (local(port), local(port + 1), local(port + 2));
@@ -145,10 +145,10 @@ fn a_relay_that_is_killed_while_bodies_arrive_gives_every_replica_all_that_it_ac
     let acknowledged = Mutex::new(BTreeSet::new());
     for round in 0..3 {
         let mut relay = Relay::start(&queue, address, &replicas);
-        let moment = usize::try_from(wall_clock().as_millis() % 150).expect("it is small");
+        let moment = usize::try_from(wall_clock().as_millis() % 150).expect("the value is within the limit");
         post_until_killed(&mut relay, &acknowledged, round, 20 + moment);
     }
-    let acknowledged = acknowledged.into_inner().expect("nobody panics");
+    let acknowledged = acknowledged.into_inner().expect("no thread panicked");
     assert!(acknowledged.len() >= 60);
 
     let late = Door::open(away);
@@ -159,8 +159,8 @@ fn a_relay_that_is_killed_while_bodies_arrive_gives_every_replica_all_that_it_ac
         assert!(all.is_some(), "{name} lacks {} of {} bodies", missing(), acknowledged.len());
     }
     let settled = poll(|| relay.replicas()?.iter().all(|it| it["lag"]["bodies"] == 0).then_some(()));
-    settled.expect("nothing waits any more");
-    let lost = relay.replicas().expect("it answers");
+    settled.expect("the queue drains");
+    let lost = relay.replicas().expect("the request gets a response");
     let dropped = lost.iter().map(|it| &it["dropped"]);
     for dropped in dropped {
         assert_eq!(dropped, &json!({"age": 0, "bytes": 0, "damage": 0}));
@@ -169,13 +169,13 @@ fn a_relay_that_is_killed_while_bodies_arrive_gives_every_replica_all_that_it_ac
 
 #[test]
 fn a_relay_that_is_asked_to_end_says_what_waits_and_its_folder_is_for_one_alone() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory can be created");
     let queue = folder.path().join("queue");
     let port = free_ports(3);
     let replicas = [("r0", local(port + 2))];
     let mut relay = Relay::start(&queue, local(port), &replicas);
     for body in [br#"{"resourceMetrics": []}"#.as_slice(), b"{}"] {
-        http::post_json(relay.address, "/v1/metrics", body).expect("it is taken");
+        http::post_json(relay.address, "/v1/metrics", body).expect("the input is accepted");
     }
 
     let second = command(&queue, local(port + 1), &replicas).output().expect("the program starts");
@@ -196,13 +196,13 @@ fn a_relay_that_is_asked_to_end_says_what_waits_and_its_folder_is_for_one_alone(
 
 #[test]
 fn a_supervisor_hears_when_the_relay_is_up_and_when_it_ends() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory can be created");
     let path = folder.path().join("notify");
-    let supervisor = UnixDatagram::bind(&path).expect("the folder is ours");
+    let supervisor = UnixDatagram::bind(&path).expect("the test directory is writable");
     supervisor.set_nonblocking(true).expect("it is a socket");
     let heard = || {
         let mut bytes = [0; 64];
-        let length = poll(|| supervisor.recv(&mut bytes).ok()).expect("the relay says how it is");
+        let length = poll(|| supervisor.recv(&mut bytes).ok()).expect("the relay sends a notification");
         String::from_utf8_lossy(&bytes[..length]).trim_end().to_owned()
     };
     let port = free_ports(2);
@@ -216,7 +216,7 @@ fn a_supervisor_hears_when_the_relay_is_up_and_when_it_ends() {
     assert_eq!(heard(), "STOPPING=1");
 }
 
-/// How many points a replica's door has decoded, whether or not they count.
+/// Returns the number of points that a replica's ingest endpoint has decoded, whether accepted or rejected.
 fn points(replica: SocketAddr) -> Option<u64> {
     let text = String::from_utf8(http::get(replica, "/metrics")?).ok()?;
     let of = |line: &str| -> Option<u64> {
@@ -243,7 +243,8 @@ fn real_replicas_get_what_a_killed_relay_acknowledged_while_one_of_them_was_down
             let point = json!({"timeUnixNano": time.to_string(), "asInt": number.to_string()});
             let metric = json!({"name": "relayed", "gauge": {"dataPoints": [point]}});
             let body = json!({"resourceMetrics": [{"scopeMetrics": [{"metrics": [metric]}]}]}).to_string();
-            poll(|| http::post_json(address, "/v1/metrics", body.as_bytes())).expect("the relay takes it");
+            poll(|| http::post_json(address, "/v1/metrics", body.as_bytes()))
+                .expect("the relay accepts the body");
         }
     };
     post(20);
@@ -260,7 +261,7 @@ fn real_replicas_get_what_a_killed_relay_acknowledged_while_one_of_them_was_down
     cluster.restart(3);
     let all = poll(|| relay.replicas()?.iter().all(|it| it["lag"]["bodies"] == 0).then_some(()));
     all.expect("every replica gets every body");
-    let taken = relay.replicas().expect("it answers");
+    let taken = relay.replicas().expect("the request gets a response");
     assert!(taken[3]["sent"].as_u64() >= Some(25), "{taken:?}");
     for place in 0..REPLICAS {
         assert!(
@@ -281,7 +282,7 @@ fn a_race_with_a_run_from_before_all_replicas_restarted_leads_to_a_plan() {
     let relay = ready["otlp"].as_str().and_then(|url| url.strip_prefix("http://")?.parse().ok());
     let relay: SocketAddr = relay.expect("it has an address");
     let post = |kind: &str, run: &str| {
-        // So old that it counts at once.
+        // The event is backdated so that it takes effect immediately.
         let time = jiff::Timestamp::from_millisecond(wall_clock().as_millis().cast_signed() - 9_000);
         let table = json!([{"namespace": "postgres://db", "name": "warehouse.public.stock"}]);
         let sql = json!({"sql": {"query": "DELETE FROM stock; INSERT INTO stock VALUES ('Ada Private')"}});
@@ -291,7 +292,7 @@ fn a_race_with_a_run_from_before_all_replicas_restarted_leads_to_a_plan() {
             "job": {"namespace": "shop", "name": run, "facets": sql}, "outputs": (kind == "START").then_some(table),
         }]);
         poll(|| http::post_json(relay, "/api/v1/lineage/batch", events.to_string().as_bytes()))
-            .expect("the relay takes it");
+            .expect("the relay accepts the body");
     };
     post("START", "a");
     cluster.eventually("the table has series", || {
@@ -304,7 +305,8 @@ fn a_race_with_a_run_from_before_all_replicas_restarted_leads_to_a_plan() {
     post("START", "b");
     (0..REPLICAS).for_each(|place| cluster.start_again(place));
     cluster.eventually("a plan is logged", || {
-        // A replica that heard of the relay too late doubts these runs until they report again.
+        // A replica that the relay reached too late treats these runs as uncertain until they send another
+        // event.
         ["a", "b"].into_iter().for_each(|run| post("RUNNING", run));
         let logged = |line: &str| line.contains("plan_logged") && line.contains("airflow/stock_writers");
         cluster.text("successor-r0.jsonl").lines().any(logged).then_some(())

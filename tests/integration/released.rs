@@ -1,5 +1,5 @@
-//! What released versions signed and stored, read by this one: to the same bytes. Invariant: nothing in `data/released` is ever written
-//! anew.
+//! Checks that this version reads what released versions signed and stored, and reproduces the same bytes.
+//! Invariant: files in `data/released` are never regenerated.
 
 use std::{collections::BTreeSet, fs::File, io::Read as _, path::Path, sync::Arc};
 
@@ -19,7 +19,7 @@ use quorate_types::{Committee, Digest, Envelope, Epoch, Millis, ReplicaIndex, Se
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/released/41e5dad");
 
 fn read(name: &str) -> Vec<u8> {
-    std::fs::read(Path::new(FOLDER).join(name)).expect("it is in the folder")
+    std::fs::read(Path::new(FOLDER).join(name)).expect("the fixture exists")
 }
 
 fn unpacked(name: &str) -> Vec<u8> {
@@ -34,7 +34,7 @@ fn root() -> VerifiedRoot {
 
 fn genesis() -> Genesis {
     let file = PolicyFile::read(&Path::new(FOLDER).join("genesis.toml")).expect("it is a policy file");
-    file.genesis(&Completion::default()).expect("nothing is missing in a founded one")
+    file.genesis(&Completion::default()).expect("a created cluster's genesis is complete")
 }
 
 #[test]
@@ -43,8 +43,8 @@ fn a_genesis_without_a_number_is_of_rules_1_and_still_the_one_that_its_owners_si
     assert_eq!(genesis.rules, Rules::One);
     root().check_genesis(&genesis).expect("the root commits to it");
     let written = policy_text(&genesis);
-    assert_eq!(written.as_bytes(), read("genesis.toml"), "the first programs read no other text");
-    let bytes = borsh::to_vec(&genesis).expect("in memory");
+    assert_eq!(written.as_bytes(), read("genesis.toml"), "the first release reads only this exact text");
+    let bytes = borsh::to_vec(&genesis).expect("writing to memory does not fail");
     assert_eq!(borsh::from_slice::<Genesis>(&bytes).ok(), Some(genesis));
 }
 
@@ -61,7 +61,7 @@ fn a_released_plan_verifies_and_is_computed_again_from_its_evidence() {
     assert_eq!(replayed.bundle, Some(read("evidence.bundle")));
 }
 
-/// The roots that the cluster's quorum certified at its checkpoints.
+/// The state roots that the cluster's quorum certified at its checkpoints, by height.
 const CERTIFIED: [(u64, &str); 2] = [
     (256, "2019914f66dbf1ff737b407d067b942479366c168582e3923bcccfe73db5e11a"),
     (512, "be5399de65f07cc748c05be3cacb1f15ab04057e2d300597a80a09a7bb50fcd8"),
@@ -74,7 +74,7 @@ fn a_released_journal_opens_and_folds_to_the_states_that_its_quorum_certified() 
     let key = SecretKey::from_seed(key.as_bytes());
     let committee = Arc::new(root.committee().clone());
     let me = committee.place_of(&key.public()).expect("it is a member's key");
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory can be created");
     let segment = unpacked("0000000000000002.journal.gz");
     std::fs::write(folder.path().join("0000000000000002.journal"), segment).expect("it can be written");
     std::fs::write(folder.path().join("begun"), []).expect("it can be written");
@@ -87,12 +87,12 @@ fn a_released_journal_opens_and_folds_to_the_states_that_its_quorum_certified() 
         checkpoint_interval: genesis.parameters.checkpoint_interval,
     };
     let (_, recovered) =
-        task::open(config, folder.path(), Salt::new([0; SALT_BYTES])).expect("the journal is whole");
+        task::open(config, folder.path(), Salt::new([0; SALT_BYTES])).expect("the journal is intact");
     let operators = root.operators().clone();
     let mut cycle = Cycle::new(CycleConfig { former: Vec::new(), genesis, committee, operators, me, key })
-        .expect("it is sound");
+        .expect("the genesis is valid");
     let base = recovered.base.expect("older blocks have left the journal");
-    cycle.install(&base.snapshot.to_bytes()).expect("the state is of this form");
+    cycle.install(&base.snapshot.to_bytes()).expect("the snapshot's format is supported");
     let mut certified = vec![(base.checkpoint.height().number(), cycle.root().to_string())];
     for committed in recovered.blocks {
         cycle.commit(&committed.block);
@@ -105,7 +105,8 @@ fn a_released_journal_opens_and_folds_to_the_states_that_its_quorum_certified() 
     assert_eq!(certified, CERTIFIED.map(|(height, root)| (height, root.to_owned())));
 }
 
-/// What one of four heard from the others, who did without it: when, from whom, and the frame.
+/// The frames that one of four replicas received while the other three ran without it. Each entry has the
+/// time, the sender and the frame.
 type Heard = Vec<(u64, u16, Vec<u8>)>;
 
 #[test]
@@ -126,17 +127,22 @@ fn a_replica_reads_the_frames_of_released_ones_and_follows_them() {
     for (at, from, bytes) in heard {
         let (now, from) = (Millis::new(at), ReplicaIndex::new(from));
         if core.next_timeout().is_some_and(|due| due <= now) {
-            core.handle(now, Input::Timer).expect("it is no message");
+            core.handle(now, Input::Timer).expect("a timer input cannot be rejected");
         }
-        let frame = Frame::take(&mut BytesMut::from(&bytes[..])).expect("it is one").expect("it is whole");
+        let frame = Frame::take(&mut BytesMut::from(&bytes[..]))
+            .expect("the frame is valid")
+            .expect("the frame is complete");
         assert_eq!(frame.to_bytes(), bytes, "released replicas would read the same");
         let Frame::Data(data) = frame else { continue };
-        let said: task::Frame = borsh::from_slice(&data).expect("it is known");
-        assert_eq!(borsh::to_vec(&said).expect("in memory"), data);
+        let said: task::Frame = borsh::from_slice(&data).expect("the input is recognized");
+        assert_eq!(borsh::to_vec(&said).expect("writing to memory does not fail"), data);
         if let task::Frame::Consensus(message) = said {
             kinds.insert(data[1]);
             let refused = core.handle(now, Input::Message { from, message });
-            assert!(refused.is_ok_and(|()| true) || at == 60_000, "what honest ones say is sound");
+            assert!(
+                refused.is_ok_and(|()| true) || at == 60_000,
+                "messages from honest replicas are accepted"
+            );
         }
         while let Some(output) = core.poll_output() {
             if let Output::Commit(block) = output {
@@ -145,5 +151,5 @@ fn a_replica_reads_the_frames_of_released_ones_and_follows_them() {
         }
     }
     assert_eq!(follows, committed);
-    assert_eq!(kinds.len(), 13, "one of each kind is among them");
+    assert_eq!(kinds.len(), 13, "the recording has every kind of message");
 }

@@ -1,5 +1,5 @@
-//! The shipped scaling policy over generated and real arrivals: what it costs and how it serves, beside what others cost. Everything
-//! is on virtual time, so the figures are the same on every machine.
+//! Compares the cost and service level of the shipped scaling policy with other scaling rules, on generated
+//! and real arrivals. Everything runs on virtual time, so the results are the same on every machine.
 
 use std::{env, fs, path::Path, sync::Arc};
 
@@ -14,7 +14,8 @@ use quorate_config::{Completion, PolicyFile};
 use quorate_documents::{genesis::Genesis, rules::Rules};
 use quorate_types::{Millis, TargetId};
 
-/// What four replicas scale: the first five minutes, with a burst after idle ones.
+/// The length of the trace for the test with four replicas: the first five minutes, which have a burst after
+/// an idle period.
 const SHORT_MS: u64 = 5 * 60 * 1000;
 
 const BURSTS: &[u8] = include_bytes!("../../examples/traces/bursts.csv");
@@ -52,7 +53,7 @@ fn world(jobs: Arc<[Job]>) -> World {
     }
 }
 
-/// What the shipped policy comes to, through the whole loop.
+/// Runs the shipped policy through the whole control loop and returns its results.
 fn shipped(world: &World, replicas: usize) -> Measured {
     let mut queue = Queue::new(world.settings, world.target.clone(), Arc::clone(&world.jobs), INITIAL);
     let settings = Settings { replicas, step: world.step, at_most: world.at_most };
@@ -104,5 +105,8 @@ fn four_replicas_scale_as_one_does() {
     let (one, four) = (shipped(&world, 1), shipped(&world, 4));
     assert_eq!((one.is_done, four.is_done), (true, true));
     let apart = one.account.worker_ms.abs_diff(four.account.worker_ms);
-    assert!(apart * 20 < one.account.worker_ms, "they differ by the time of a certificate: {apart} ms");
+    assert!(
+        apart * 20 < one.account.worker_ms,
+        "the costs differ only by the certification delay: {apart} ms"
+    );
 }

@@ -1,4 +1,4 @@
-//! The store against a real Postgres: what is stored exactly once, what comes back, what is refused.
+//! Tests the store against a real Postgres: exactly-once writes, reading data back, and refused writes.
 
 mod archive;
 mod budget;
@@ -60,7 +60,7 @@ fn identity() -> StoreIdentity {
     }
 }
 
-/// The view in which the replica had signed when its blocks were stored.
+/// The view in which the replica last signed, which is stored with each block.
 const SIGNED: View = View::new(40);
 
 async fn open(url: &str, identity: StoreIdentity) -> Result<Writer, ConnectError> {
@@ -73,7 +73,7 @@ async fn fresh_store() -> (Writer, Reader, String) {
     (writer, Reader(url.clone()), url)
 }
 
-/// All rows of a table as text, in order.
+/// Returns all rows of a table as text, sorted.
 async fn rows_of(url: &str, table: &str) -> Vec<String> {
     let mut connection = PgConnection::connect(url).await.expect("the server answers");
     sqlx::query_scalar(AssertSqlSafe(format!("SELECT t::text FROM {table} t ORDER BY 1")))
@@ -112,7 +112,7 @@ async fn what_plans_were_derived_from_is_stored_once_under_its_digest() {
     let bundle = b"what was seen".to_vec();
     for height in 1..=2 {
         let block = AppliedBlock { bundles: vec![bundle.clone().into()], ..block(height, Vec::new()) };
-        writer.apply(&block, SIGNED).await.expect("nothing is wrong with it");
+        writer.apply(&block, SIGNED).await.expect("the block is valid");
     }
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let row = format!(r#"("\\x{}",1,"\\x{}")"#, Digest::of(&bundle), hex(&bundle));
@@ -149,7 +149,7 @@ fn series(name: &str) -> SeriesKey {
     }
 }
 
-/// A window in which every reading, every statistic and the ends of the range of values occur.
+/// Returns a window with every kind of reading, every statistic, and the smallest and largest values.
 fn closed_window(start: UnixMillis, cycle: u64) -> ClosedWindow {
     let value = interval(-1, 0, 1_500_000_000);
     let widest = interval(i128::MIN, -1_000_000_001, i128::MAX);
@@ -186,11 +186,23 @@ fn closed_window(start: UnixMillis, cycle: u64) -> ClosedWindow {
 async fn a_block_is_stored_once_however_often_it_comes() {
     let (mut writer, store, url) = fresh_store().await;
     let first = block(1, vec![Change::TimeMoved(MIDNIGHT), Change::WindowClosed(closed_window(MIDNIGHT, 1))]);
-    assert_eq!(writer.apply(&first, SIGNED).await.expect("it is next"), ApplyOutcome::Applied);
-    assert_eq!(writer.apply(&first, SIGNED).await.expect("it is known"), ApplyOutcome::AlreadyApplied);
-    assert_eq!(writer.apply(&block(2, vec![]), SIGNED).await.expect("it is next"), ApplyOutcome::Applied);
-    assert_eq!(writer.apply(&first, SIGNED).await.expect("it is known"), ApplyOutcome::AlreadyApplied);
-    let agreed_ms = i64::try_from(MIDNIGHT.as_millis()).expect("a time of this age");
+    assert_eq!(
+        writer.apply(&first, SIGNED).await.expect("the block has the next height"),
+        ApplyOutcome::Applied
+    );
+    assert_eq!(
+        writer.apply(&first, SIGNED).await.expect("the input is recognized"),
+        ApplyOutcome::AlreadyApplied
+    );
+    assert_eq!(
+        writer.apply(&block(2, vec![]), SIGNED).await.expect("the block has the next height"),
+        ApplyOutcome::Applied
+    );
+    assert_eq!(
+        writer.apply(&first, SIGNED).await.expect("the input is recognized"),
+        ApplyOutcome::AlreadyApplied
+    );
+    let agreed_ms = i64::try_from(MIDNIGHT.as_millis()).expect("the time fits in an i64");
     assert_eq!(store.applied().await, (2, digest_at(2).as_bytes().to_vec(), agreed_ms));
     assert_eq!(count(&url, "block_headers").await, 2);
     assert_eq!(count(&url, "merged_windows").await, 1);
@@ -218,12 +230,12 @@ async fn blocks_stored_together_leave_the_rows_that_each_by_itself_leaves() {
 
     let (mut writer, _, alone) = fresh_store().await;
     for block in &blocks {
-        writer.apply(block, SIGNED).await.expect("it is next");
+        writer.apply(block, SIGNED).await.expect("the block has the next height");
     }
     let applied = writer.applied();
     assert_eq!((applied.height, applied.agreed_time), (Height::new(4), later));
     let (mut writer, _, together) = fresh_store().await;
-    writer.apply(&blocks[0], SIGNED).await.expect("it is next");
+    writer.apply(&blocks[0], SIGNED).await.expect("the block has the next height");
     let blocks: Vec<_> = blocks.iter().collect();
     for outcome in [ApplyOutcome::Applied, ApplyOutcome::AlreadyApplied] {
         assert_eq!(writer.apply_all(&blocks, SIGNED).await.expect("they follow each other"), outcome);
@@ -284,32 +296,32 @@ async fn a_store_goes_on_from_a_checkpoint_and_says_what_it_lacks() {
         plans: vec![Arc::new(known), Arc::new(newest.clone())],
     };
     for outcome in [ApplyOutcome::Applied, ApplyOutcome::AlreadyApplied] {
-        assert_eq!(writer.begin_at(&base, SIGNED).await.expect("it is taken"), outcome);
+        assert_eq!(writer.begin_at(&base, SIGNED).await.expect("the input is accepted"), outcome);
     }
-    let agreed_ms = i64::try_from(MIDNIGHT.as_millis()).expect("a time of this age");
+    let agreed_ms = i64::try_from(MIDNIGHT.as_millis()).expect("the time fits in an i64");
     assert_eq!(store.applied().await, (8, base.block.as_bytes().to_vec(), agreed_ms));
     let plans = store.plans().await;
     assert_eq!(plans.iter().map(|plan| plan.seq).collect::<Vec<_>>(), [4, 9]);
     assert_eq!(plans[1].envelope, newest.envelope().to_json());
 
-    let inside = writer.apply(&block(5, Vec::new()), SIGNED).await.expect("nothing is wrong with it");
+    let inside = writer.apply(&block(5, Vec::new()), SIGNED).await.expect("the block is valid");
     assert_eq!(inside, ApplyOutcome::AlreadyApplied, "what is missing is not filled in");
     let other = BlockHeader { parent: digest_at(70), ..block(9, Vec::new()).header };
     let other = AppliedBlock { header: other, ..block(9, Vec::new()) };
     let refused = writer.apply(&other, SIGNED).await;
     assert!(matches!(refused, Err(ApplyError::Diverged { .. })), "{refused:?}");
-    writer.apply(&block(9, Vec::new()), SIGNED).await.expect("it goes on above the checkpoint");
+    writer.apply(&block(9, Vec::new()), SIGNED).await.expect("the store continues above the checkpoint");
 
     writer.close().await;
-    let again = open(&url, identity()).await.expect("nobody else has it");
+    let again = open(&url, identity()).await.expect("no other writer holds the database");
     assert_eq!(again.gap(), Some(LogGap { first: Height::new(2), last: Height::new(8) }));
 }
 
 #[tokio::test]
 async fn another_block_of_an_applied_height_and_a_block_on_another_parent_diverge() {
     let (mut writer, _, url) = fresh_store().await;
-    writer.apply(&block(1, vec![]), SIGNED).await.expect("it is next");
-    writer.apply(&block(2, vec![]), SIGNED).await.expect("it is next");
+    writer.apply(&block(1, vec![]), SIGNED).await.expect("the block has the next height");
+    writer.apply(&block(2, vec![]), SIGNED).await.expect("the block has the next height");
     for height in [1, 2] {
         let mut other = block(height, vec![]);
         other.header.digest = Digest::of(b"another");
@@ -341,7 +353,7 @@ async fn a_block_that_fails_halfway_leaves_nothing() {
     }
     assert_eq!(partitions(&url).await, Vec::<String>::new());
     assert_eq!(
-        writer.apply(&block(1, vec![window, plan()]), SIGNED).await.expect("it is next"),
+        writer.apply(&block(1, vec![window, plan()]), SIGNED).await.expect("the block has the next height"),
         ApplyOutcome::Applied
     );
 }
@@ -354,7 +366,7 @@ async fn a_connection_lost_in_the_middle_leaves_nothing_and_the_block_can_be_sto
     sqlx::query("LOCK TABLE series IN ACCESS EXCLUSIVE MODE")
         .execute(&mut *blocking)
         .await
-        .expect("it is free");
+        .expect("nothing else is using it");
     let first = block(1, vec![Change::WindowClosed(closed_window(MIDNIGHT, 1))]);
     let attempt = tokio::spawn({
         let first = first.clone();
@@ -369,7 +381,10 @@ async fn a_connection_lost_in_the_middle_leaves_nothing_and_the_block_can_be_sto
     }
     assert_eq!(partitions(&url).await, Vec::<String>::new());
     let mut writer = open(&url, identity()).await.expect("the server answers");
-    assert_eq!(writer.apply(&first, SIGNED).await.expect("it is next"), ApplyOutcome::Applied);
+    assert_eq!(
+        writer.apply(&first, SIGNED).await.expect("the block has the next height"),
+        ApplyOutcome::Applied
+    );
 }
 
 /// Waits until a session of this database waits for a lock, then cuts its connection.
@@ -386,7 +401,7 @@ async fn terminate_waiting_backend(url: &str) {
         if cut == Some(true) {
             return;
         }
-        // Between two looks: nothing tells when a session begins to wait.
+        // Poll, because Postgres sends no notification when a session starts to wait.
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     panic!("no session came to wait for the lock");
@@ -410,7 +425,7 @@ async fn windows_come_back_exactly_from_their_days_partitions() {
         Change::WindowClosed(morning.clone()),
         Change::Gap { first: WindowIndex::new(5), last: WindowIndex::new(9), cycle: CycleNumber::new(3) },
     ];
-    writer.apply(&block(1, changes), SIGNED).await.expect("it is next");
+    writer.apply(&block(1, changes), SIGNED).await.expect("the block has the next height");
     assert_eq!(
         partitions(&url).await,
         [
@@ -440,7 +455,7 @@ async fn plans_come_back_byte_for_byte_and_their_state_follows_the_receipts() {
     let (first, second) = (certified_plan(7), certified_plan(9));
     let logged_plan = |plan: &Certified<Plan>| Change::PlanLogged(Box::new(plan.clone()));
     let changes = vec![Change::TimeMoved(MIDNIGHT), logged_plan(&first), logged_plan(&second)];
-    writer.apply(&block(1, changes), SIGNED).await.expect("it is next");
+    writer.apply(&block(1, changes), SIGNED).await.expect("the block has the next height");
     let plans = store.plans().await;
     assert_eq!(plans[0].body, first.envelope().unverified_body());
     assert_eq!(plans[0].envelope, first.envelope().to_json());
@@ -458,7 +473,7 @@ async fn plans_come_back_byte_for_byte_and_their_state_follows_the_receipts() {
         effect: Effect::Better,
     };
     let changes = vec![logged(applied.clone()), logged(refused.clone()), settled];
-    writer.apply(&block(2, changes), SIGNED).await.expect("it is next");
+    writer.apply(&block(2, changes), SIGNED).await.expect("the block has the next height");
     let plans = store.plans().await;
     let states: Vec<_> = plans.iter().map(|plan| (plan.seq, &*plan.state, plan.effect.as_deref())).collect();
     assert_eq!(states, [(7, "applied", Some("better")), (9, "refused", None)]);
@@ -488,22 +503,22 @@ async fn a_refusal_or_half_a_change_takes_no_plan_back_that_another_agent_has_pu
         let (mut writer, store, _) = fresh_store().await;
         let plan = certified_plan(7);
         let logged_plan = Change::PlanLogged(Box::new(plan.clone()));
-        writer.apply(&block(1, vec![logged_plan]), SIGNED).await.expect("it is next");
+        writer.apply(&block(1, vec![logged_plan]), SIGNED).await.expect("the block has the next height");
         for (height, outcome) in (2..).zip(&outcomes) {
             let change = logged(receipt(plan.digest(), outcome.clone(), height));
-            writer.apply(&block(height, vec![change]), SIGNED).await.expect("it is next");
+            writer.apply(&block(height, vec![change]), SIGNED).await.expect("the block has the next height");
         }
         assert_eq!(store.plan_state().await, expected, "{outcomes:?}");
         assert_eq!(store.receipts(plan.digest()).await.len(), outcomes.len(), "each is kept");
     }
 }
 
-/// An operator's stop of all targets, as the fold tells of it.
+/// Returns the change that the fold emits when an operator stops all targets.
 fn logged_request(counter: u64) -> Change {
     ordered(OperatorAction::Stop { targets: Selection::All(All::All), mode: StopMode::Hold }, counter)
 }
 
-/// An operator's request, as the fold tells of it.
+/// Returns the change that the fold emits for an operator's request.
 fn ordered(request: OperatorAction, counter: u64) -> Change {
     let key = SecretKey::from_seed(&[31; 32]);
     let (cluster, epoch) = (identity().cluster, identity().epoch);
@@ -537,10 +552,13 @@ async fn what_an_agent_or_a_stranger_claims_never_makes_a_block_unstorable() {
         Change::ReportRefused { replica: ReplicaIndex::new(u16::MAX), why: ReportRefusal::BadBody },
         Change::Malformed,
     ];
-    writer.apply(&block(1, changes), SIGNED).await.expect("it is next");
+    writer.apply(&block(1, changes), SIGNED).await.expect("the block has the next height");
     assert_eq!(count(&url, "refusals").await, 7);
-    writer.apply(&block(2, vec![Change::Malformed; 4_000]), SIGNED).await.expect("it is next");
-    assert_eq!(count(&url, "refusals").await, 8, "equal ones are one row");
+    writer
+        .apply(&block(2, vec![Change::Malformed; 4_000]), SIGNED)
+        .await
+        .expect("the block has the next height");
+    assert_eq!(count(&url, "refusals").await, 8, "identical refusals share one row");
     assert_eq!(count(&url, "operator_requests").await, 1);
     let receipts = store.receipts(plan.digest()).await;
     assert_eq!(receipts.first().map(|(.., stored)| stored), Some(&envelope));
@@ -566,7 +584,7 @@ async fn a_change_of_policies_is_stored_with_whose_requests_it_rests_on() {
         signed_by: signed_by.map(|(name, request)| (name.to_owned(), Digest::of(request))).into(),
     };
     let changes = vec![ordered(request, 1), Change::PoliciesChanged(Box::new(change))];
-    writer.apply(&block(1, changes), SIGNED).await.expect("it is next");
+    writer.apply(&block(1, changes), SIGNED).await.expect("the block has the next height");
     let mut connection = PgConnection::connect(&url).await.expect("the server answers");
     let (kind, operators, requests): (String, Vec<String>, Vec<Vec<u8>>) = sqlx::query_as(
         "SELECT r.kind, c.operators, c.requests FROM policy_changes c JOIN operator_requests r USING (height)
@@ -607,8 +625,14 @@ async fn findings_come_back_newest_first() {
         Finding { policy: None, symptom: Symptom::Gap, observed: None, against: None, ..loud.clone() };
     let found =
         |cycle, finding: &Finding| Change::Found { cycle: CycleNumber::new(cycle), finding: finding.clone() };
-    writer.apply(&block(1, vec![found(1, &loud), found(1, &silent)]), SIGNED).await.expect("it is next");
-    writer.apply(&block(2, vec![found(2, &contradicted)]), SIGNED).await.expect("it is next");
+    writer
+        .apply(&block(1, vec![found(1, &loud), found(1, &silent)]), SIGNED)
+        .await
+        .expect("the block has the next height");
+    writer
+        .apply(&block(2, vec![found(2, &contradicted)]), SIGNED)
+        .await
+        .expect("the block has the next height");
     let stored = [(2, &contradicted), (1, &silent), (1, &loud)];
     assert_eq!(store.findings().await, stored.map(|(cycle, finding)| StoredFinding::of(cycle, finding)));
     let detected = [
@@ -626,7 +650,7 @@ async fn findings_come_back_newest_first() {
     writer
         .apply(&block(3, detected.iter().map(|finding| found(3, finding)).collect()), SIGNED)
         .await
-        .expect("each symptom has a name that the table takes");
+        .expect("the table accepts every symptom name");
     let newest = store.findings().await;
     assert!(
         newest.iter().take(detected.len()).rev().eq(&detected.map(|finding| StoredFinding::of(3, &finding)))
@@ -656,7 +680,7 @@ async fn scored_advice_is_counted_by_policy_and_target() {
     };
     let regrets = [Regret::Regretted, Regret::Needless, Regret::Regretted, Regret::Unknown];
     let changes = (1..).zip(regrets).map(|(seq, regret)| scored(seq, regret)).collect();
-    writer.apply(&block(1, changes), SIGNED).await.expect("it is next");
+    writer.apply(&block(1, changes), SIGNED).await.expect("the block has the next height");
     assert_eq!(rows_of(&url, "policy_regrets").await, [format!("(backlog,{},2,1,1)", target())]);
 }
 
@@ -666,12 +690,15 @@ async fn a_head_and_its_certificate_meet_in_either_order() {
     let derived = |number| Change::HeadDerived(Box::new(head(number, Mode::Act)));
     let certified = |number| certified_head(number, Mode::Act);
     assert_eq!(store.head().await, None);
-    writer.apply(&block(1, vec![derived(1)]), SIGNED).await.expect("it is next");
+    writer.apply(&block(1, vec![derived(1)]), SIGNED).await.expect("the block has the next height");
     assert_eq!(store.head().await, None);
     for number in [1, 1, 2] {
         writer.record_certified_head(&certified(number)).await.expect("the state agrees");
     }
-    writer.apply(&block(2, vec![derived(2), derived(3)]), SIGNED).await.expect("it is next");
+    writer
+        .apply(&block(2, vec![derived(2), derived(3)]), SIGNED)
+        .await
+        .expect("the block has the next height");
     let newest = (2, head(2, Mode::Act).to_bytes(), certified(2).envelope().to_json());
     assert_eq!(store.head().await, Some(newest));
     assert_eq!(count(&url, "heads").await, 3);
@@ -683,7 +710,7 @@ async fn a_head_that_differs_from_the_certified_one_is_a_divergence_in_either_or
     writer
         .apply(&block(1, vec![Change::HeadDerived(Box::new(head(1, Mode::Act)))]), SIGNED)
         .await
-        .expect("it is next");
+        .expect("the block has the next height");
     let refused = writer.record_certified_head(&certified_head(1, Mode::Hold)).await;
     assert!(matches!(refused, Err(RecordHeadError::Diverged { .. })), "{refused:?}");
     writer.record_certified_head(&certified_head(2, Mode::Hold)).await.expect("nothing is derived yet");
@@ -701,7 +728,7 @@ async fn a_row_that_the_store_cannot_have_written_is_named() {
     sqlx::raw_sql("UPDATE applied_height SET agreed_time = '1969-01-01'")
         .execute(&mut connection)
         .await
-        .expect("it is a time");
+        .expect("the timestamp is valid");
     let refused = open(&url, identity()).await.expect_err("agreed time is after 1970").to_string();
     assert_eq!(refused, "table applied_height, row the only one, column agreed_time: negative");
 }

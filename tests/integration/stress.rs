@@ -1,9 +1,9 @@
-//! A replica whose database is stopped, killed, hung, locked, full, restored, emptied or not its own, in a cluster
-//! that works on.
+//! Tests a replica whose database is stopped, killed, hung, locked, full, restored, emptied or owned by
+//! another replica, while the cluster keeps running.
 //!
-//! One replica of a real cluster gets a real Postgres of its own, to which everything is done. At the end of each test
-//! its rows are compared with what its journal says they must be. Invariant: every wait is for a condition, none is
-//! for a time.
+//! One replica of a real cluster gets a dedicated Postgres server, and all faults are injected there. At the
+//! end of each test, its rows are compared with the rows that its journal implies. Invariant: the tests wait
+//! for conditions, never for a fixed time.
 
 use std::{
     collections::BTreeMap,
@@ -29,20 +29,21 @@ use quorate_replica::Membership;
 use quorate_runtime::lifecycle::END_WITH_PARENT;
 use serde_json::Value;
 
-/// The replica whose database it is about.
+/// The index of the replica whose database fails.
 const PLACE: usize = 3;
 
-/// How many blocks may be missing before it signs no plans, in these tests: some seconds of windows.
+/// The number of blocks that the database may lag before the replica stops signing plans. In these tests that
+/// is a few seconds of windows.
 const LAG_MAX: u64 = 20;
 
-/// Blocks come at a quarter of the usual rate: a database stores them in no less time however fast the cluster's time goes,
-/// and on a busy machine it would never catch up.
+/// The cluster's clock speed, which produces blocks at a quarter of the usual rate. A faster clock does not
+/// make the database faster, so on a busy machine it would never catch up at the usual rate.
 const SPEED: &str = "5";
 
 /// A backlog that breaks the example policy's threshold of 20.
 const BACKLOG: i64 = 30;
 
-/// The replica's command with a database of our own.
+/// Returns the command that runs a replica with the database at `url`.
 fn replica(cluster: &Cluster, place: usize, url: &str) -> Command {
     let mut command = quorate();
     command.args(["-o", "jsonl", "run", "--config"]).arg(cluster.replica_file(place));
@@ -56,14 +57,14 @@ fn run(cluster: &mut Cluster, url: &str) {
     cluster.eventually("the replica to answer", || cluster.status(PLACE));
 }
 
-/// The status once the condition holds.
+/// Waits until the replica's status satisfies `is_it`, and returns that status.
 fn until(cluster: &Cluster, what: &str, is_it: impl Fn(&StatusSnapshot) -> bool) -> StatusSnapshot {
     cluster.eventually(what, || cluster.status(PLACE).filter(&is_it))
 }
 
-/// Waits until the replica's database has all that is committed, but for what is just coming.
+/// Waits until the replica's database has every block that was committed before this call.
 fn caught_up(cluster: &Cluster) {
-    let height = cluster.status(PLACE).expect("it runs").height;
+    let height = cluster.status(PLACE).expect("the process is running").height;
     until(cluster, "the database to be caught up", |status| {
         status.store.state.as_str() == "storing"
             && status.store.applied_height >= height
@@ -72,31 +73,33 @@ fn caught_up(cluster: &Cluster) {
     });
 }
 
-/// Waits until the replica says by this name what is wrong, everywhere where it is asked, and goes on committing.
+/// Waits until the status, `/readyz` and `/metrics` all report the store state `name`, and checks that the
+/// replica keeps committing.
 fn in_trouble(cluster: &Cluster, name: &str) {
-    assert!(cluster.takes_telemetry(PLACE), "engines are answered whatever Postgres does");
+    assert!(cluster.takes_telemetry(PLACE), "telemetry is accepted while Postgres fails");
     let status = until(cluster, &format!("the state {name}"), |status| status.store.state.as_str() == name);
     let reason = status.not_ready.iter().find(|reason| reason.reason == NotReadyReason::StoreFailing);
-    // The board may have changed since it was looked at, but not the name.
+    // Readiness may have changed since the status was built. If the reason is present, it must have the same
+    // name.
     if let Some(reason) = reason {
         assert!(reason.detail.starts_with(&format!("{name}: ")), "{}", reason.detail);
         assert!(reason.detail.contains("behind by "), "{}", reason.detail);
     }
-    cluster.eventually("/readyz to say so", || {
+    cluster.eventually("/readyz to report the failure", || {
         let answer = ask(cluster, "/readyz")?;
         (answer.starts_with("HTTP/1.1 503") && answer.contains("\"store_failing\"") && answer.contains(name))
             .then_some(())
     });
-    cluster.eventually("/metrics to say so", || {
+    cluster.eventually("/metrics to report the failure", || {
         let answer = ask(cluster, "/metrics")?;
         let line = format!("quorate_store_state{{state=\"{name}\"}} 1\n");
         (answer.contains(&line) && answer.contains("quorate_store_up 0\n")).then_some(())
     });
     let height = status.height.number() + 5;
-    until(cluster, "ordering to go on", |status| status.height.number() >= height);
+    until(cluster, "consensus to continue", |status| status.height.number() >= height);
 }
 
-/// The whole answer to a GET, whatever its status.
+/// Sends a GET request and returns the raw response, whatever its status code.
 fn ask(cluster: &Cluster, path: &str) -> Option<String> {
     let patience = Duration::from_secs(5);
     let mut stream = TcpStream::connect_timeout(&cluster.http(PLACE), patience).ok()?;
@@ -107,25 +110,25 @@ fn ask(cluster: &Cluster, path: &str) -> Option<String> {
     Some(answer)
 }
 
-/// What a command says when it ends.
+/// Runs a command until it exits and returns its output.
 fn ended(cluster: &Cluster, command: Command) -> Output {
     ended_after(cluster, command, || ())
 }
 
-/// What a command says when it ends, after something was done while it ran.
+/// Starts a command, calls `what` while it runs, and returns the command's output once it exits.
 fn ended_after(cluster: &Cluster, mut command: Command, what: impl FnOnce()) -> Output {
-    // It ends with this test, should it not be refused.
+    // If the replica is not refused, it still exits with this test.
     command.env(END_WITH_PARENT, "1").stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut child = Some(command.spawn().expect("it starts"));
     what();
-    cluster.eventually("a refused replica to end", || {
+    cluster.eventually("a refused replica to exit", || {
         let has_ended = |child: &mut Child| child.try_wait().expect("it is a child").is_some();
         child.as_mut().is_some_and(has_ended).then_some(())
     });
     child.take().expect("it is there").wait_with_output().expect("it has ended")
 }
 
-/// The command was refused with this code and says these words, and no secret.
+/// Asserts that the command exited with `code`, and that its error contains all `words`.
 fn refused(output: &Output, code: i32, words: &[&str]) {
     let told = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(code), "{told}");
@@ -134,7 +137,8 @@ fn refused(output: &Output, code: i32, words: &[&str]) {
     }
 }
 
-/// What the journal's blocks change up to a height, counted by table, with the block at that height.
+/// The database contents that the journal implies up to a height: row counts by table, the block at that
+/// height, and the windows.
 struct Expected {
     rows: BTreeMap<&'static str, u64>,
     tip: String,
@@ -180,7 +184,7 @@ impl Expected {
         *self.rows.entry(table).or_default() += rows as u64;
     }
 
-    #[expect(clippy::wildcard_enum_match_arm, reason = "what has no row of its own is not counted")]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "changes without their own row are not counted")]
     fn take(&mut self, change: &Change) {
         match change {
             Change::WindowClosed(closed) => {
@@ -210,9 +214,10 @@ impl Expected {
     }
 }
 
-/// Ends all replicas and compares the database with the journal, row by row where they are few, otherwise by number.
+/// Stops all replicas and compares the database with the journal. Small sets of rows are compared one by one,
+/// and the others by count.
 fn nothing_is_lost_or_stored_twice(cluster: &mut Cluster, database: &Database, name: &str) {
-    // Enough to compare, however fast all before went.
+    // Wait for enough windows to compare, even if the test has run quickly so far.
     cluster.told("r0", "window_final", |told| told["cycle"].as_u64() > Some(6));
     caught_up(cluster);
     cluster.end_replicas();
@@ -224,7 +229,7 @@ fn nothing_is_lost_or_stored_twice(cluster: &mut Cluster, database: &Database, n
     for (table, rows) in &expected.rows {
         let stored = match *table {
             "heads" => "count(*)::text FROM heads WHERE height IS NOT NULL".to_owned(),
-            // Equal ones of a block are one row, which says how many they are.
+            // Identical refusals in a block share one row, which holds their count.
             "refusals" => "coalesce(sum(commands), 0)::text FROM refusals".to_owned(),
             _ => format!("count(*)::text FROM {table}"),
         };
@@ -236,7 +241,7 @@ fn nothing_is_lost_or_stored_twice(cluster: &mut Cluster, database: &Database, n
     assert_eq!((differs, stored.len()), (None, expected.windows.len()));
 }
 
-/// A cluster whose journals keep every block: what is stored is compared with them.
+/// Returns options under which journals keep every block, so that the database can be compared with them.
 fn keeps_every_block() -> Options {
     let policy = vec![("[[target]]\nid", "[cycle]\ncheckpoint_interval = 65536\n\n[[target]]\nid")];
     Options { policy, speed: Some(SPEED), ..Options::default() }
@@ -254,16 +259,16 @@ fn ordering_and_signing_outlive_every_fault_of_a_database_and_nothing_is_lost() 
     run(&mut cluster, &url);
     caught_up(&cluster);
 
-    // Stopped, for longer than the bound. With r2 gone, r0 and r1 order nothing without this replica's votes and
-    // certify no plan without its signature.
+    // Stop the database for longer than the lag limit. With r2 down, r0 and r1 cannot commit without this
+    // replica's votes, and cannot certify a plan without its signature.
     database.stop();
     in_trouble(&cluster, "unreachable");
     until(&cluster, "plans to be held", |status| status.store.holds_plans);
     cluster.kill(&[2]);
     engine.wait_for_slots(BACKLOG);
     let derived = cluster.told("r0", "plan_derived", |_| true);
-    let height = cluster.status(PLACE).expect("it runs").height.number() + 10;
-    until(&cluster, "votes to go on", |status| status.height.number() >= height);
+    let height = cluster.status(PLACE).expect("the process is running").height.number() + 10;
+    until(&cluster, "voting to continue", |status| status.height.number() >= height);
     assert_eq!(cluster.events("r0", "plan_certified"), Vec::<Value>::new(), "derived: {derived}");
     database.start_again();
     let logged = cluster.told("r0", "plan_logged", |_| true);
@@ -310,24 +315,26 @@ fn a_database_from_a_backup_or_an_empty_one_is_filled_once_and_old_days_go_while
     run(&mut cluster, &url);
     caught_up(&cluster);
 
-    // An older backup, under the running replica.
+    // Restore an older backup while the replica runs.
     database.copy(Way::Save);
     caught_up(&cluster);
-    let saved = cluster.status(PLACE).expect("it runs").height.number();
+    let saved = cluster.status(PLACE).expect("the process is running").height.number();
     until(&cluster, "more blocks", |status| status.store.applied_height.number() > saved + 10);
     database.copy(Way::Restore);
     caught_up(&cluster);
 
-    // An empty one, under the running replica.
+    // Replace the database with an empty one while the replica runs.
     database.create("r3");
-    // The replica may still speak of the old one: the tables tell that it has met the new.
+    // The status may still describe the old database. The schema shows when the replica has connected to the
+    // new one.
     let tables = "SELECT count(*)::text FROM pg_proc WHERE proname = 'ensure_day_partitions'";
     cluster.eventually("the empty database to be filled", || {
         (database.column("r3", tables) == ["1"]).then_some(())
     });
     caught_up(&cluster);
 
-    // Days of last year, some of them half dropped by an earlier process.
+    // Create expired daily partitions, one of them detached but not dropped, as an earlier process might
+    // leave it.
     cluster.kill(&[PLACE]);
     let old_days = "SELECT ensure_day_partitions(now() - day * interval '1 day') FROM generate_series(40, 44) AS day;
         INSERT INTO merged_windows SELECT now() - day * interval '1 day', day, 0, now(), 'confirmed', '{}', '{}', 0
@@ -339,21 +346,21 @@ fn a_database_from_a_backup_or_an_empty_one_is_filled_once_and_old_days_go_while
     let half = "SELECT relname::text FROM pg_class WHERE relname ~ '^readings_[0-9]{8}$' ORDER BY 1 LIMIT 1";
     let half = database.column("r3", half).remove(0);
     database.execute("r3", &format!("ALTER TABLE readings DETACH PARTITION {half} CONCURRENTLY"));
-    // And a leftover of a day that is kept: its own day would take no rows.
+    // Also detach the partition of a day that is retained. That day would accept no rows.
     let ahead = "SELECT ensure_day_partition('readings', now() + interval '5 days');
         DO $$ BEGIN EXECUTE 'ALTER TABLE readings DETACH PARTITION readings_'
             || to_char((now() + interval '5 days') AT TIME ZONE 'UTC', 'YYYYMMDD'); END $$";
     database.execute("r3", ahead);
     run(&mut cluster, &url);
-    until(&cluster, "old days to go", |status| {
-        // Queries go on meanwhile.
+    until(&cluster, "old partitions to be dropped", |status| {
+        // Queries keep working during the sweep.
         let newest = "SELECT count(*)::text FROM merged_windows WHERE start_at > now() - interval '1 day'";
         assert_ne!(database.column("r3", newest), ["0"]);
         status.store.tables_dropped == 21
     });
     assert_eq!(database.column("r3", tables), ["0"]);
     caught_up(&cluster);
-    assert_eq!(cluster.status(PLACE).expect("it runs").store.sweeps_failed, 0);
+    assert_eq!(cluster.status(PLACE).expect("the process is running").store.sweeps_failed, 0);
     drop(engine);
     nothing_is_lost_or_stored_twice(&mut cluster, &database, "r3");
 }
@@ -376,7 +383,7 @@ fn a_lost_journal_and_a_database_of_somebody_else_are_refused_before_anything_is
     run(&mut cluster, &url);
     caught_up(&cluster);
 
-    // Another replica at this one's database, and a second process of this very replica.
+    // Start another replica on this replica's database, and then a second process of this replica.
     cluster.kill(&[2]);
     refused(
         &ended(&cluster, replica(&cluster, 2, &url)),
@@ -388,17 +395,17 @@ fn a_lost_journal_and_a_database_of_somebody_else_are_refused_before_anything_is
     refused(&ended(&cluster, second), 4, &["is in use by quorate r3 (process ", "end that process"]);
     cluster.restart(2);
 
-    // An older copy of the journal, and none.
+    // Start with a missing journal, and then with an older copy of it.
     cluster.kill(&[PLACE]);
     let aside = |name: &str| cluster.folder().join(name);
     let (older, newest) = (aside("older"), aside("newest"));
     copy(&journal, &older);
     run(&mut cluster, &url);
     caught_up(&cluster);
-    let height = cluster.status(PLACE).expect("it runs").height.number() + 10;
+    let height = cluster.status(PLACE).expect("the process is running").height.number() + 10;
     until(&cluster, "more signatures", |status| status.store.applied_height.number() >= height);
     cluster.kill(&[PLACE]);
-    fs::rename(&journal, &newest).expect("the folder is ours");
+    fs::rename(&journal, &newest).expect("the test directory is writable");
     let lost =
         ["was lost or is an older copy, so this replica does not vote", "next: put the newest journal"];
     let missing = ["is missing, so this replica does not vote", "next: put the newest journal"];
@@ -406,7 +413,7 @@ fn a_lost_journal_and_a_database_of_somebody_else_are_refused_before_anything_is
     copy(&older, &journal);
     refused(&ended(&cluster, replica(&cluster, PLACE, &url)), 4, &lost);
 
-    // Noticed late, when the database was away at the start.
+    // If the database is down at startup, the old journal is detected once the database is back.
     database.stop();
     let late = replica(&cluster, PLACE, &url);
     let late = ended_after(&cluster, late, || {
@@ -415,7 +422,7 @@ fn a_lost_journal_and_a_database_of_somebody_else_are_refused_before_anything_is
     });
     refused(&late, 4, &lost);
 
-    // Tables of a newer program.
+    // Start on a database that a newer version has migrated.
     copy(&newest, &journal);
     run(&mut cluster, &url);
     caught_up(&cluster);

@@ -1,6 +1,6 @@
-//! What four replicas send each other, byte for byte as it goes over their links: before a plan is certified,
-//! none of it holds the plan. The replicas are the production consensus and control cycle; only the wires are
-//! the test's, so that it can read them.
+//! Checks that no bytes sent between four replicas contain a plan before that plan is certified. The replicas
+//! run the production consensus and control cycle. Only the network is simulated, so that the test can read
+//! the traffic.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -36,7 +36,7 @@ struct Replica {
     cycle: Cycle,
 }
 
-/// A frame on its way.
+/// A frame in flight.
 struct Sent {
     from: ReplicaIndex,
     to: ReplicaIndex,
@@ -47,11 +47,11 @@ struct Cluster {
     now: Millis,
     replicas: Vec<Replica>,
     wires: VecDeque<Sent>,
-    /// Every frame so far.
+    /// Every frame sent so far.
     recorded: Vec<Vec<u8>>,
     /// The bodies of the plans that were derived.
     plans: Vec<Vec<u8>>,
-    /// How many frames had been sent when a plan was first certified somewhere.
+    /// The number of frames that had been sent when the first replica certified a plan.
     certified_at: Option<usize>,
 }
 
@@ -93,14 +93,14 @@ impl Cluster {
     }
 
     fn send(&mut self, from: ReplicaIndex, to: Option<ReplicaIndex>, frame: &Frame) {
-        let bytes = borsh::to_vec(frame).expect("in memory");
+        let bytes = borsh::to_vec(frame).expect("writing to memory does not fail");
         self.recorded.push(bytes.clone());
         let peers = (0..REPLICAS).map(ReplicaIndex::new).filter(|peer| *peer != from);
         let addressed = peers.filter(|peer| to.is_none_or(|to| to == *peer));
         self.wires.extend(addressed.map(|to| Sent { from, to, bytes: bytes.clone() }));
     }
 
-    /// Carries out what a replica put out, until it has nothing more to do.
+    /// Processes a replica's outputs until there are none left.
     fn carry_out(&mut self, me: ReplicaIndex) {
         loop {
             let replica = &mut self.replicas[me.as_usize()];
@@ -113,7 +113,7 @@ impl Cluster {
                     Output::Stable { .. } | Output::Diverged { .. } | Output::Install { .. } => {
                         panic!("no checkpoint is made")
                     }
-                    Output::Evidence(evidence) => panic!("nobody is faulty: {evidence:?}"),
+                    Output::Evidence(evidence) => panic!("no replica is faulty: {evidence:?}"),
                     Output::ServeFromJournal { .. } | Output::ServeChunks { .. } => {
                         panic!("all blocks are in memory")
                     }
@@ -124,8 +124,12 @@ impl Cluster {
                         self.send(me, None, &Frame::Endorsement(endorsement));
                     }
                     quorate_cycle::Output::Submit(command) => {
-                        let command = Command::new(command.head, command.body).expect("small");
-                        replica.core.handle(self.now, Input::Submit(command)).expect("room");
+                        let command = Command::new(command.head, command.body)
+                            .expect("the command is within the size limit");
+                        replica
+                            .core
+                            .handle(self.now, Input::Submit(command))
+                            .expect("the queue has capacity");
                     }
                     quorate_cycle::Output::Decided(decided) => {
                         self.plans.extend(decided.plans.iter().map(|(_, plan)| plan.to_bytes()));
@@ -133,7 +137,7 @@ impl Cluster {
                     quorate_cycle::Output::PlanCertified(_) => {
                         self.certified_at = self.certified_at.or(Some(self.recorded.len()));
                     }
-                    quorate_cycle::Output::Alarm(alarm) => panic!("nobody is faulty: {alarm:?}"),
+                    quorate_cycle::Output::Alarm(alarm) => panic!("no replica is faulty: {alarm:?}"),
                     quorate_cycle::Output::Seal(_)
                     | quorate_cycle::Output::Folded(_)
                     | quorate_cycle::Output::AdviceCertified { .. }
@@ -153,7 +157,7 @@ impl Cluster {
                     let input = Input::Message { from, message };
                     replica.core.handle(self.now, input).expect("an honest message");
                 }
-                Frame::Batch(_) => panic!("cores send proposals whole"),
+                Frame::Batch(_) => panic!("cores send complete proposals, never batches"),
                 Frame::Endorsement(endorsement) => {
                     replica.cycle.receive(from, endorsement).expect("an honest endorsement");
                 }
@@ -162,7 +166,7 @@ impl Cluster {
         }
     }
 
-    /// All replicas report a window in which so much waits, and everything that follows happens.
+    /// Makes all replicas report a window with this backlog, and runs the cluster until it is idle.
     fn observe(&mut self, window: u64, backlog: i64) {
         let window = WindowIndex::new(window);
         let reported_at = window.close(WINDOW).plus(Millis::from_secs(2));
@@ -172,7 +176,7 @@ impl Cluster {
             self.carry_out(place);
         }
         self.settle();
-        // Time for whoever's turn it is to submit the certificate.
+        // Advance the clock, so that the replica whose turn it is submits the certificate.
         for place in (0..REPLICAS).map(ReplicaIndex::new) {
             self.replicas[place.as_usize()].cycle.tick(reported_at.plus(Millis::from_secs(2)));
             self.carry_out(place);
@@ -247,8 +251,12 @@ fn summary(backlog: i64) -> WindowSummary {
     WindowSummary { series: BTreeMap::from([(key, level)]) }
 }
 
-/// Whether bytes hold what only this plan says, as it is or as an envelope carries it: its target and what follows,
-/// after the fields that other documents begin with as well. Base64 is the same from every third byte on.
+/// Returns whether `bytes` contain a part that is unique to this plan, either raw or in Base64 as in an
+/// envelope.
+///
+/// That part is the target and the fields after it, because other documents start with the same leading
+/// fields. It starts at a multiple of three bytes, where its Base64 encoding does not depend on earlier
+/// bytes.
 fn holds(bytes: &[u8], plan: &[u8]) -> bool {
     let telling = &plan[90..150];
     let encoded = base64::engine::general_purpose::STANDARD.encode(telling);

@@ -1,8 +1,9 @@
-//! Wrong input as people give it: each row is a command line or a file that is wrong in one way, the exit code, and
-//! words of the message that say what is wrong, where, and mostly what to do.
+//! Tests typical user mistakes. Each row has a command line or file with one mistake, the expected exit code,
+//! and parts of the error message. Those parts state what is wrong, where, and usually how to fix it.
 //!
-//! What needs a running cluster is tested beside it; what a full disk does to the relay and to Postgres too.
-//! Invariant: every row reads the message, and none leaves a process.
+//! Mistakes that need a running cluster are covered by the cluster tests. A full disk under the relay or
+//! Postgres is covered by their tests. Invariant: every row checks the message, and none leaves a process
+//! running.
 
 use rustix::{fs::Mode, process::geteuid};
 use std::{
@@ -13,10 +14,10 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// A user who owns nothing.
+/// The user ID of `nobody`, which owns no files.
 const NOBODY: u32 = 65_534;
 
-/// Runs the command in a folder; its exit code and what it says on standard error.
+/// Runs the command line in a directory, and returns its exit code and standard error.
 fn told(folder: &Path, line: &str) -> (Option<i32>, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_quorate"))
         .args(line.split_whitespace())
@@ -27,7 +28,7 @@ fn told(folder: &Path, line: &str) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
-/// Every row: the command line, the exit code, and all words that its message must hold.
+/// Runs each row's command line, and asserts its exit code and that its message contains all the given parts.
 fn assert_told(folder: &Path, rows: &[(&str, i32, &[&str])]) {
     let mut wrong = Vec::new();
     for (line, code, words) in rows {
@@ -41,7 +42,7 @@ fn assert_told(folder: &Path, rows: &[(&str, i32, &[&str])]) {
 
 #[test]
 fn wrong_flags_are_named_with_the_nearest_and_the_range() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory can be created");
     assert_told(
         folder.path(),
         &[
@@ -103,8 +104,10 @@ fn wrong_flags_are_named_with_the_nearest_and_the_range() {
 
 #[test]
 fn a_wrong_recording_is_told_with_file_line_column_and_what_is_allowed() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
-    let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).expect("it is ours");
+    let folder = tempfile::tempdir().expect("a temporary directory can be created");
+    let write = |name: &str, text: &str| {
+        fs::write(folder.path().join(name), text).expect("the test owns this file or process")
+    };
     write("right.csv", "timestamp,value\n2026-12-01 14:30:00,1\n");
     write("header.csv", "time;cpu;memory\n1;2;3\n");
     write("value.csv", "timestamp,value\n2026-12-01 14:30:00,1\n2026-12-01 14:35:00,high\n");
@@ -145,8 +148,10 @@ fn a_wrong_recording_is_told_with_file_line_column_and_what_is_allowed() {
 
 #[test]
 fn wrong_configuration_is_told_with_file_line_and_column() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
-    let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).expect("it is ours");
+    let folder = tempfile::tempdir().expect("a temporary directory can be created");
+    let write = |name: &str, text: &str| {
+        fs::write(folder.path().join(name), text).expect("the test owns this file or process")
+    };
     write("replica.toml", "data_dir = \"a\"\npeer = []\n");
     write("policy.toml", "[cycle]\nwindow = \"10\"\n");
     write("twice.toml", "[cycle]\nwindow = \"10s\"\nwindow = \"10s\"\n");
@@ -167,16 +172,16 @@ fn wrong_configuration_is_told_with_file_line_and_column() {
 
 #[test]
 fn broken_documents_and_recordings_are_refused_by_name() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory can be created");
     let path = |name: &str| folder.path().join(name);
     let recording = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/airflow-incident.otlp.gz");
     let recording = fs::read(recording).expect("it is there");
-    fs::write(path("cut.gz"), &recording[..3_000]).expect("it is ours");
-    fs::write(path("empty"), "").expect("it is ours");
-    fs::write(path("object"), "{}").expect("it is ours");
-    fs::write(path("zeros"), [0; 300_000]).expect("it is ours");
-    fs::create_dir(path("folder")).expect("it is ours");
-    fs::write(path("folder/index.jsonl"), "\n{\"n\":1,\n").expect("it is ours");
+    fs::write(path("cut.gz"), &recording[..3_000]).expect("the test owns this file or process");
+    fs::write(path("empty"), "").expect("the test owns this file or process");
+    fs::write(path("object"), "{}").expect("the test owns this file or process");
+    fs::write(path("zeros"), [0; 300_000]).expect("the test owns this file or process");
+    fs::create_dir(path("folder")).expect("the test owns this file or process");
+    fs::write(path("folder/index.jsonl"), "\n{\"n\":1,\n").expect("the test owns this file or process");
     assert_told(
         folder.path(),
         &[
@@ -195,12 +200,12 @@ fn broken_documents_and_recordings_are_refused_by_name() {
     );
 }
 
-#[expect(clippy::print_stderr, reason = "whoever runs the tests should see what was not tested")]
+#[expect(clippy::print_stderr, reason = "the test output should show what was skipped")]
 fn skipped(why: &str) {
     eprintln!("skipped: {why}");
 }
 
-/// Runs the command as a user who owns nothing; `None` where that is not possible here.
+/// Runs the command line as an unprivileged user. Returns `None` if that is not possible on this machine.
 fn told_to_nobody(folder: &Path, line: &str) -> Option<(Option<i32>, String)> {
     if !geteuid().is_root() {
         skipped("only root can become another user");
@@ -211,23 +216,23 @@ fn told_to_nobody(folder: &Path, line: &str) -> Option<(Option<i32>, String)> {
     match command.output() {
         Ok(output) => Some((output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())),
         Err(error) => {
-            skipped(&format!("another user cannot run the program from where it lies: {error}"));
+            skipped(&format!("another user cannot run the program from its current location: {error}"));
             None
         }
     }
 }
 
 fn set_mode(path: &Path, mode: u32) {
-    rustix::fs::chmod(path, Mode::from_raw_mode(mode)).expect("it is ours");
+    rustix::fs::chmod(path, Mode::from_raw_mode(mode)).expect("the test owns this file or process");
 }
 
-/// Founds a cluster of one replica with short windows; gives its replica file, and the address of its API.
+/// Creates a cluster of one replica with short windows. Returns its replica file and the address of its API.
 fn found_one(folder: &Path) -> (PathBuf, String) {
     let ports = [0, 0].map(|port| TcpListener::bind(("127.0.0.1", port)).expect("there are free ports"));
     let [peer, http] = ports.map(|port| port.local_addr().expect("it is bound").to_string());
     let policy = "[cycle]\nwindow = \"1s\"\n\n[[target]]\nid = \"pool\"\n\
         pool = { initial = 3, min = 2, max = 12, max_step = 3 }\ncooldown = \"2m\"\nplans_per_hour = 6\n";
-    fs::write(folder.join("policy.toml"), policy).expect("it is ours");
+    fs::write(folder.join("policy.toml"), policy).expect("the test owns this file or process");
     let line = format!("init --dir cluster --policy policy.toml --replica {peer}={http}");
     let (code, message) = told(folder, &line);
     assert_eq!(code, Some(0), "{message}");
@@ -236,7 +241,7 @@ fn found_one(folder: &Path) -> (PathBuf, String) {
 
 #[test]
 fn files_with_the_wrong_permissions_are_named() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory can be created");
     let (file, _) = found_one(folder.path());
     let key = file.with_file_name("replica.key");
     let run = format!("run --config {}", file.display());
@@ -251,7 +256,7 @@ fn files_with_the_wrong_permissions_are_named() {
         assert_eq!(code, Some(78), "{message}");
         assert!(message.contains("replica.key") && message.contains("Permission denied"), "{message}");
     }
-    // The key is readable, and the folder of its data is not this user's to write.
+    // The key is now readable, but this user cannot write to the data directory.
     if geteuid().is_root() {
         std::os::unix::fs::chown(&key, Some(NOBODY), None).expect("we are root");
     }
@@ -263,7 +268,7 @@ fn files_with_the_wrong_permissions_are_named() {
 
 #[test]
 fn a_port_that_somebody_else_has_is_named_with_what_to_do() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory can be created");
     let (file, http) = found_one(folder.path());
     let taken = TcpListener::bind(&http).expect("it was free a moment ago");
     let run = format!("run --config {}", file.display());
@@ -273,12 +278,12 @@ fn a_port_that_somebody_else_has_is_named_with_what_to_do() {
     drop(taken);
 }
 
-/// A disk of its own, unmounted with the test.
+/// A small tmpfs mount that is unmounted on drop.
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
     fn mount(folder: PathBuf, size: &str) -> Option<Self> {
-        fs::create_dir(&folder).expect("the folder is ours");
+        fs::create_dir(&folder).expect("the test directory is writable");
         let options = format!("size={size}");
         let mount =
             Command::new("mount").args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(&folder).output();
@@ -289,12 +294,12 @@ impl SmallDisk {
         None
     }
 
-    /// Fills it, but for so many bytes.
+    /// Fills the disk until only `left` bytes are free.
     fn fill(&self, left: u64) {
         let free = rustix::fs::statvfs(&self.0).expect("it is mounted");
         let bytes = (free.f_bavail * free.f_frsize).saturating_sub(left);
-        let zeros = vec![0; usize::try_from(bytes).expect("it is small")];
-        fs::write(self.0.join("filling"), zeros).expect("there is room");
+        let zeros = vec![0; usize::try_from(bytes).expect("the value is within the limit")];
+        fs::write(self.0.join("filling"), zeros).expect("there is enough capacity");
     }
 
     fn clear(&self) {
@@ -304,14 +309,15 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // What is still mounted is seen in the next run; there is nothing better to do here.
+        // Errors are ignored, because nothing more can be done here. A leftover mount shows up in the next
+        // run.
         let _ = Command::new("umount").arg(&self.0).status();
     }
 }
 
 #[test]
 fn a_replica_whose_disk_is_full_says_so_and_goes_on_when_there_is_room() {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory can be created");
     let Some(disk) = SmallDisk::mount(folder.path().join("disk"), "512k") else { return };
     let (file, _) = found_one(&disk.0);
     let run = format!("run --config {}", file.display());
@@ -320,19 +326,19 @@ fn a_replica_whose_disk_is_full_says_so_and_goes_on_when_there_is_room() {
     disk.fill(0);
     assert_told(&disk.0, &[(&run, 1, &full)]);
 
-    // It works until the disk is full, ends by itself, and tells why.
+    // The replica runs until the disk is full, and then exits with the reason.
     disk.clear();
     disk.fill(24 * 1024);
     assert_told(&disk.0, &[(&run, 1, &full)]);
     let before = committed(&disk, &run);
 
-    // With room it goes on from what it had.
+    // With free space, it continues from its previous height.
     disk.clear();
     disk.fill(48 * 1024);
     assert!(committed(&disk, &run) >= before, "nothing that was committed is lost");
 }
 
-/// The height at which a replica that runs until its disk is full began.
+/// Runs a replica until its disk is full, and returns the height at which it started.
 fn committed(disk: &SmallDisk, run: &str) -> u64 {
     disk.clear();
     disk.fill(12 * 1024);
@@ -345,7 +351,7 @@ fn committed(disk: &SmallDisk, run: &str) -> u64 {
     let lines = String::from_utf8_lossy(&output.stdout).into_owned();
     let ready = lines.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
     let mut heights = ready.filter_map(|event| event["height"].as_u64());
-    heights
-        .next()
-        .unwrap_or_else(|| panic!("it is ready: {lines}{}", String::from_utf8_lossy(&output.stderr)))
+    heights.next().unwrap_or_else(|| {
+        panic!("the replica printed no height: {lines}{}", String::from_utf8_lossy(&output.stderr))
+    })
 }

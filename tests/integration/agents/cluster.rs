@@ -1,4 +1,4 @@
-//! Agents of a real cluster, one of whose addresses answers for ever with what was true once.
+//! Tests agents of a real cluster when one replica address keeps replaying an outdated response.
 
 use std::{
     fs, io,
@@ -20,7 +20,7 @@ use quorate_config::{founding::Layout, key_file::read_secret_key};
 use quorate_documents::receipt::Outcome;
 use quorate_types::TargetId;
 
-/// Serves this answer to every question for heads, and knows no plan; its address.
+/// Starts a server that answers every request for heads with `heads` and serves no plans. Returns its URL.
 fn replay(heads: String) -> String {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
     let address = listener.local_addr().expect("it is bound");
@@ -52,8 +52,8 @@ fn two_agents_of_a_real_cluster_act_once_in_effect_though_one_address_replays_wh
     });
     let layout = Layout::of(cluster.folder().to_owned());
     let target = TargetId::new(TARGET).expect("a valid name");
-    let root = fs::read(layout.root()).expect("the cluster was founded");
-    let key = read_secret_key(&layout.agent_key(&target)).expect("the cluster was founded");
+    let root = fs::read(layout.root()).expect("the cluster was created");
+    let key = read_secret_key(&layout.agent_key(&target)).expect("the cluster was created");
     let site = Site::of(TARGET, &root, &key);
     let mut addresses = vec![replay(first)];
     addresses.extend((0..3).map(|place| format!("http://{}", cluster.http(place))));

@@ -1,4 +1,5 @@
-//! One agent for the targets of two shards, as `quorate dev` starts it and as an operator adds a second.
+//! Tests one agent that serves the targets of two shards, first as started by `quorate dev`, then with a
+//! second agent added by an operator.
 
 use std::{
     fs::{self, File},
@@ -24,7 +25,7 @@ command = ["sh", "-c", 'echo "$0 $1" >> calls; echo "{\"kind\":\"slots\",\"slots
 
 #[test]
 fn one_key_and_one_process_serve_more_targets_than_a_shard_has() {
-    // Their names come first, so the target with a policy is in the second shard.
+    // The filler targets sort first, so the target with a policy is in the second shard.
     let filler = |number| {
         format!(
             "[[target]]\nid = \"a/{number}\"\npool = {{ initial = 1, min = 1, max = 2, max_step = 1 }}\n\
@@ -40,7 +41,7 @@ fn one_key_and_one_process_serve_more_targets_than_a_shard_has() {
     cluster.told("agent", "serving", |told| told["targets"] == 257);
     cluster.told("agent", "applied", |told| told["target"] == TARGET && told["state"]["slots"] == 6);
     engine.wait_for_slots(0);
-    cluster.eventually("the replica to have heard the agent of each target", || {
+    cluster.eventually("the replica to be polled by the agent of each target", || {
         cluster.status(0).filter(|status| status.targets.iter().all(|target| target.agent_asked_ms.is_some()))
     });
 
@@ -52,7 +53,7 @@ fn one_key_and_one_process_serve_more_targets_than_a_shard_has() {
             .env("QUORATE_REPLICAS", format!("http://{}", cluster.http(0)));
         command
     };
-    fs::write(cluster.folder().join("second.toml"), AGENT_FILE).expect("it is ours");
+    fs::write(cluster.folder().join("second.toml"), AGENT_FILE).expect("the test has write access");
     let enroll =
         "agent enroll --target a* --agent-key second.key.pub --operator-key operators/operator-0.key";
     for (line, code, words) in [
@@ -63,7 +64,7 @@ fn one_key_and_one_process_serve_more_targets_than_a_shard_has() {
         ("agent run --config second.toml --slots 3", 2, "cannot be used with"),
         ("agent run --config second.toml --state-dir agent/state", 1, "another agent uses"),
     ] {
-        let ended = command(line).output().expect("it is built");
+        let ended = command(line).output().expect("the binary starts");
         let said = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();
         assert!(
             ended.status.code() == Some(code) && said.contains(words),
@@ -72,12 +73,16 @@ fn one_key_and_one_process_serve_more_targets_than_a_shard_has() {
         );
     }
 
-    let output = File::create(cluster.folder().join("second.jsonl")).expect("it is ours");
+    let output = File::create(cluster.folder().join("second.jsonl")).expect("the test has write access");
     let mut second = command("-o jsonl agent run --config second.toml");
-    let mut second =
-        second.env(END_WITH_PARENT, "1").stdin(Stdio::piped()).stdout(output).spawn().expect("it is built");
+    let mut second = second
+        .env(END_WITH_PARENT, "1")
+        .stdin(Stdio::piped())
+        .stdout(output)
+        .spawn()
+        .expect("the binary starts");
     cluster.eventually("both receipts", || (cluster.events("r0", "receipt_logged").len() >= 2).then_some(()));
-    // This closes its input, which ends it.
+    // `wait` closes the agent's standard input, which makes it exit.
     assert!(second.wait().expect("it was started").success());
     let told: Vec<Value> =
         cluster.text("second.jsonl").lines().map(|line| serde_json::from_str(line).expect(line)).collect();

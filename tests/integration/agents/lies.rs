@@ -1,5 +1,6 @@
-//! One lying replica beside honest ones, every kind of lie: it is counted by its kind, nothing happens while f + 1
-//! honest answers are missing, and with them the agent acts on what the quorum certified.
+//! Tests an agent against one Byzantine replica alongside honest ones, for every kind of misbehaviour. The
+//! agent counts the fault by kind and does nothing until it has f + 1 honest responses. It then applies the
+//! plan that the quorum certified.
 
 use std::{
     path::Path,
@@ -31,10 +32,10 @@ use quorate_execute::agent::{Aim, Attempt, Trust};
 use quorate_runtime::http::client::HttpClient;
 use quorate_types::{Millis, Shard};
 
-/// A loaded machine is slow and no failure.
+/// The test timeout. It is generous so that a loaded machine does not cause failures.
 const PATIENCE: Duration = Duration::from_secs(300);
 
-/// A target in memory that counts how often it was set.
+/// An in-memory target that counts how often it was set.
 #[derive(Clone, Debug)]
 struct Target {
     state: Arc<Mutex<DesiredState>>,
@@ -47,7 +48,7 @@ impl Target {
     }
 
     fn is(&self) -> (DesiredState, u64) {
-        (*self.state.lock().expect("nobody panics while holding it"), self.sets.load(Ordering::SeqCst))
+        (*self.state.lock().expect("the mutex is not poisoned"), self.sets.load(Ordering::SeqCst))
     }
 }
 
@@ -57,7 +58,7 @@ impl Actuator for Target {
     }
 
     async fn set(&self, plan: &Certified<Plan>, aim: Aim, _: Attempt) -> Result<(), ActuatorError> {
-        *self.state.lock().expect("nobody panics while holding it") = aim.of(plan.document());
+        *self.state.lock().expect("the mutex is not poisoned") = aim.of(plan.document());
         self.sets.fetch_add(1, Ordering::SeqCst);
         Ok(())
     }
@@ -83,10 +84,10 @@ fn settings(replicas: &[&Replica], folder: &Path) -> AgentSettings {
     }
 }
 
-/// What the honest replicas hold back at first, so that the lie is what the agent waits for.
+/// The data that honest replicas withhold at first, so that the agent has to rely on the Byzantine replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Missing {
-    /// There is one honest answer and f + 1 = 2 are needed.
+    /// Only one honest replica responds, but f + 1 = 2 responses are needed.
     Answers,
     /// The quorum's head names a plan that the honest replicas do not have yet.
     Plan,
@@ -124,11 +125,11 @@ async fn every_lie_is_counted_by_its_kind_and_the_agent_acts_on_what_the_quorum_
     for (behaviour, kind, missing) in LIES {
         rows.spawn(async move {
             let row = tokio::time::timeout(PATIENCE, survives(behaviour, kind, missing));
-            row.await.unwrap_or_else(|_| panic!("{behaviour:?}: waited in vain"));
+            row.await.unwrap_or_else(|_| panic!("{behaviour:?}: timed out"));
         });
     }
     while let Some(row) = rows.join_next().await {
-        row.expect("each row holds");
+        row.expect("each case passes");
     }
 }
 
@@ -137,28 +138,33 @@ async fn a_replica_that_is_slow_or_endless_is_counted_though_the_others_are_enou
     for (behaviour, kind) in
         [(Behaviour::SlowBody, FaultKind::Slow), (Behaviour::EndlessBody, FaultKind::TooLarge)]
     {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let quorum = Quorum::start();
         let liar = Replica::start(behaviour, &quorum);
         let honest = [(); 3].map(|()| Replica::start(Behaviour::Honest, &quorum));
         quorum.publish(&plan_of_today());
         let (target, (sender, events)) = (Target::new(), mpsc::channel(100));
         let settings = settings(&[&liar, &honest[0], &honest[1], &honest[2]], folder.path());
-        let agent = Agent::open(settings, target.clone(), sender).expect("the folder is ours");
+        let agent = Agent::open(settings, target.clone(), sender).expect("the directory is writable");
         let running = tokio::spawn(agent.run(std::future::pending()));
         let mut told = Told { behaviour, events, seen: Vec::new() };
         let counted =
             |event: &Event| matches!(event, Event::ReplicaFault { kind: of, count: 2, .. } if *of == kind);
-        tokio::time::timeout(PATIENCE, told.until(counted)).await.expect("it is counted twice");
-        assert_eq!(target.is(), (slots(6), 1), "{behaviour:?}: meanwhile the others were heard");
-        // One at a time; the liar notices the end of one a moment later than the agent does.
+        tokio::time::timeout(PATIENCE, told.until(counted)).await.expect("the fault is counted twice");
+        assert_eq!(
+            target.is(),
+            (slots(6), 1),
+            "{behaviour:?}: the agent acted on the other replicas' responses"
+        );
+        // The agent sends one request at a time, but the Byzantine replica sees a request finish slightly
+        // later than the agent does.
         assert!(liar.most_at_once.load(Ordering::SeqCst) <= 2, "{behaviour:?}");
         running.abort();
     }
 }
 
 async fn survives(behaviour: Behaviour, kind: FaultKind, missing: Missing) {
-    let folder = tempfile::tempdir().expect("a folder for the test");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let quorum = Quorum::start();
     let liar = Replica::start(behaviour, &quorum);
     let honest = Replica::start(Behaviour::Honest, &quorum);
@@ -172,7 +178,7 @@ async fn survives(behaviour: Behaviour, kind: FaultKind, missing: Missing) {
     let (target, (sender, events)) = (Target::new(), mpsc::channel(100));
     let (stop, stopped) = oneshot::channel::<()>();
     let settings = settings(&[&liar, &honest, &late], folder.path());
-    let agent = Agent::open(settings, target.clone(), sender).expect("the folder is ours");
+    let agent = Agent::open(settings, target.clone(), sender).expect("the directory is writable");
     let running = tokio::spawn(agent.run(async { drop(stopped.await) }));
     let url = liar.url();
     let mut told = Told { behaviour, events, seen: Vec::new() };
@@ -180,29 +186,29 @@ async fn survives(behaviour: Behaviour, kind: FaultKind, missing: Missing) {
         matches!(event, Event::ReplicaFault { replica, kind: of, count: 1, .. } if *replica == url && *of == kind)
     })
     .await;
-    assert_eq!(target.is(), (slots(3), 0), "{behaviour:?}: nothing is done");
+    assert_eq!(target.is(), (slots(3), 0), "{behaviour:?}: the target is unchanged");
 
     late.up();
     quorum.serve_plan(true);
     told.until(|event| matches!(event, Event::ReceiptSent { .. })).await;
-    assert_eq!(target.is(), (slots(6), 1), "{behaviour:?}: what the quorum certified, and once");
+    assert_eq!(target.is(), (slots(6), 1), "{behaviour:?}: the certified plan is applied exactly once");
     let verify = |receipt: &Vec<u8>| {
         VerifiedReceipt::verify(receipt, &agent_key().public(), cluster_of(&root()))
-            .expect("it is the agent's")
+            .expect("the agent signed the receipt")
     };
-    // The agent heard f + 1 replicas take it; the liar may be one of them.
-    let receipt = quorum.receipts().first().map(verify).expect("an honest replica took it");
+    // f + 1 replicas acknowledged the receipt. The Byzantine replica may be one of them.
+    let receipt = quorum.receipts().first().map(verify).expect("an honest replica accepted the receipt");
     assert_eq!(receipt.receipt().outcome, Outcome::Applied {}, "{behaviour:?}");
     let is_attack = kind.is_sign_of_attack();
     assert_eq!(receipt.receipt().refused_documents > 0, is_attack, "{behaviour:?}: {:?}", receipt.receipt());
     assert_eq!(liar.followed.load(Ordering::SeqCst), 0, "{behaviour:?}: redirects are not followed");
-    stop.send(()).expect("the agent listens");
-    // It tells on while it stops, and ends with an error when nobody listens any more.
+    stop.send(()).expect("the agent is still running");
+    // Keep draining events. The agent emits them during shutdown and fails if the receiver is dropped.
     while told.events.recv().await.is_some() {}
-    running.await.expect("it does not panic").expect("it ends well");
+    running.await.expect("it does not panic").expect("the agent exits cleanly");
 }
 
-/// What an agent tells.
+/// The events that an agent emits, with those received so far.
 struct Told {
     behaviour: Behaviour,
     events: mpsc::Receiver<Event>,
@@ -213,8 +219,10 @@ impl Told {
     async fn until(&mut self, is_it: impl Fn(&Event) -> bool) {
         let Self { behaviour, events, seen } = self;
         loop {
-            let event =
-                events.recv().await.unwrap_or_else(|| panic!("{behaviour:?}: it ended after {seen:?}"));
+            let event = events
+                .recv()
+                .await
+                .unwrap_or_else(|| panic!("{behaviour:?}: the agent exited after {seen:?}"));
             if let Event::ReplicaFault { why, .. } = &event {
                 let is_plain = why.chars().count() < 250 && !why.chars().any(char::is_control);
                 assert!(is_plain, "{behaviour:?}: {why:?}");

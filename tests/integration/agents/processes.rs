@@ -1,5 +1,5 @@
-//! Agents as real processes with a command as actuator: two on one target, killed in the middle of a change, and
-//! stopped by a contradiction.
+//! Tests agent processes that use the `exec` actuator: two agents on one target, an agent killed during a
+//! change, and an agent halted by contradictory documents.
 
 use std::{
     fmt::Write as _,
@@ -24,11 +24,14 @@ use quorate_documents::{
 use quorate_runtime::{clock::Stopwatch, lifecycle::END_WITH_PARENT};
 use quorate_types::{CycleNumber, Digest, Millis, PublicKey, SecretKey};
 
-/// A loaded machine is slow and no failure.
+/// The test timeout. It is generous so that a loaded machine does not cause failures.
 const PATIENCE: Millis = Millis::from_secs(300);
 
-/// The target is a file. It is changed under a lock, only when it is not as wanted already, and each change is noted.
-/// A file `kill-before` or `kill-after` kills the agent that runs the command, once, on that side of the change.
+/// An actuator script whose target is a file. It changes the file under a lock, only if the state differs
+/// from the desired one, and logs each change.
+///
+/// If a file named `kill-before` or `kill-after` exists, the script kills the calling agent once, before or
+/// after the change.
 const ACTUATOR: &str = r#"
 dir=$1 verb=$2
 kill_agent() { if rm "$dir/$1" 2>/dev/null; then kill -KILL $PPID; exit 1; fi; }
@@ -51,7 +54,8 @@ kill_agent kill-after
 exit 0
 "#;
 
-/// A target that is a file, which begins with 3 slots, and the agents' folders beside it.
+/// A temporary directory that holds a file-backed target, initially with 3 slots, and the agents'
+/// directories.
 pub(crate) struct Site {
     folder: TempDir,
     target: String,
@@ -60,24 +64,25 @@ pub(crate) struct Site {
 }
 
 impl Site {
-    /// A site of the fixture's cluster.
+    /// Creates a sandbox for the fixture's cluster.
     fn new() -> Self {
         Self::of(TARGET, &sealed_root(&root()), &agent_key())
     }
 
-    /// A site of the cluster with this root.
+    /// Creates a sandbox for the cluster with the given root.
     pub(crate) fn of(target: &str, root: &[u8], agent: &SecretKey) -> Self {
         let site = Self {
-            folder: tempfile::tempdir().expect("a folder for the test"),
+            folder: tempfile::tempdir().expect("a temporary directory"),
             target: target.to_owned(),
-            cluster: VerifiedRoot::first(root).expect("it is well made").committee().cluster(),
+            cluster: VerifiedRoot::first(root).expect("the root is valid").committee().cluster(),
             agent: agent.public(),
         };
         site.write("root.json", root);
         site.write("agent.key", format!("{}\n", Digest::from_bytes(agent.to_seed())).as_bytes());
         site.write("actuator.sh", ACTUATOR.as_bytes());
         site.write("state", br#"{"kind":"slots","slots":3}"#);
-        fs::set_permissions(site.path("agent.key"), Permissions::from_mode(0o600)).expect("it is ours");
+        fs::set_permissions(site.path("agent.key"), Permissions::from_mode(0o600))
+            .expect("the test has write access");
         site
     }
 
@@ -86,14 +91,14 @@ impl Site {
     }
 
     fn write(&self, name: &str, bytes: &[u8]) {
-        fs::write(self.path(name), bytes).expect("the folder is ours");
+        fs::write(self.path(name), bytes).expect("the directory is writable");
     }
 
     fn read(&self, name: &str) -> String {
         fs::read_to_string(self.path(name)).unwrap_or_default()
     }
 
-    /// Every change of the target, oldest first.
+    /// Returns every change made to the target, oldest first.
     pub(crate) fn changes(&self) -> Vec<String> {
         self.read("changes").lines().map(str::to_owned).collect()
     }
@@ -104,11 +109,11 @@ impl Site {
         command
     }
 
-    /// Starts an agent of this name, whose memory is its own.
+    /// Starts an agent with the given name. Each name has a separate state directory.
     pub(crate) fn agent(&self, name: &str, replicas: &[String]) -> Process {
         let log = |kind: &str| {
             let path = self.path(&format!("{name}.{kind}"));
-            File::options().create(true).append(true).open(path).expect("the folder is ours")
+            File::options().create(true).append(true).open(path).expect("the directory is writable")
         };
         let mut command = self.quorate();
         command.args(["run", "--root", "root.json", "--key", "agent.key", "--target", &self.target]);
@@ -123,7 +128,7 @@ impl Site {
         Process { child: command.spawn().expect("the binary starts"), name: name.to_owned() }
     }
 
-    /// The first event of a kind from an agent that the condition holds for.
+    /// Returns the agent's first event of type `event` that matches the predicate.
     pub(crate) fn told(&self, agent: &Process, event: &str, is_it: impl Fn(&Value) -> bool) -> Option<Value> {
         let text = self.read(&format!("{}.jsonl", agent.name));
         // The last line may be half written.
@@ -131,11 +136,11 @@ impl Site {
         events.find(|told| told["event"] == event && is_it(told))
     }
 
-    /// The newest receipt that an agent has written down.
+    /// Returns the newest receipt that the agent has written to disk.
     pub(crate) fn receipt(&self, agent: &Process) -> Option<Receipt> {
         let envelope = fs::read(self.path(&format!("{}.envelopes/receipt.json", agent.name))).ok()?;
         let verified = VerifiedReceipt::verify(&envelope, &self.agent, self.cluster);
-        Some(verified.expect("it is the agent's").receipt().clone())
+        Some(verified.expect("the agent signed the receipt").receipt().clone())
     }
 
     pub(crate) fn eventually<T>(&self, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
@@ -144,19 +149,20 @@ impl Site {
             if let Some(found) = look() {
                 return found;
             }
-            // Between two looks at what another process does.
+            // Sleep between polls.
             thread::sleep(Duration::from_millis(50));
         }
         let mut logs = String::new();
         for entry in fs::read_dir(self.folder.path()).into_iter().flatten().flatten() {
             let text = fs::read_to_string(entry.path()).unwrap_or_default();
-            writeln!(logs, "--- {}\n{text}", entry.path().display()).expect("memory takes it");
+            writeln!(logs, "--- {}\n{text}", entry.path().display())
+                .expect("writing to a string cannot fail");
         }
-        panic!("waited in vain for {what}:\n{logs}");
+        panic!("timed out waiting for {what}:\n{logs}");
     }
 }
 
-/// A running agent; it is killed when this is dropped.
+/// A running agent process that is killed on drop.
 pub(crate) struct Process {
     child: Child,
     name: String,
@@ -164,10 +170,12 @@ pub(crate) struct Process {
 
 impl Process {
     fn ended(&mut self, site: &Site) -> ExitStatus {
-        site.eventually("the agent to end", || self.child.try_wait().expect("it is a child"))
+        site.eventually("the agent to end", || {
+            self.child.try_wait().expect("the child process can be awaited")
+        })
     }
 
-    /// Asks it to end, as its parent's end does.
+    /// Stops the agent by closing its standard input, as happens when its parent exits.
     pub(crate) fn stop(mut self, site: &Site) {
         drop(self.child.stdin.take());
         assert!(self.ended(site).success());
@@ -176,7 +184,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended by itself; then there is nothing left to end.
+        // Ignore errors: the process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -190,7 +198,7 @@ fn honest(quorum: &Quorum) -> [Replica; 3] {
     std::array::from_fn(|_| Replica::start(Behaviour::Honest, quorum))
 }
 
-/// A plan with this number that takes the pool from so many slots to so many.
+/// Returns a plan with sequence number `seq` that resizes the pool from `from` to `to` slots.
 fn plan_from(seq: u64, from: u32, to: u32) -> Plan {
     Plan {
         seq: CycleNumber::new(seq),
@@ -213,14 +221,14 @@ fn two_agents_on_one_target_change_it_once_in_effect_though_a_replica_lies() {
         let outcomes = agents.each_ref().map(|agent| {
             let receipt = || site.receipt(agent).filter(|receipt| receipt.seq == CycleNumber::new(seq));
             let receipt = site.eventually("a receipt", receipt);
-            assert_eq!(receipt.after, slots(to), "both end in agreement");
+            assert_eq!(receipt.after, slots(to), "both agents report the same final state");
             receipt.outcome
         });
         assert!(outcomes.contains(&Outcome::Applied {}), "{outcomes:?}");
         let agree = |outcome: &Outcome| matches!(outcome, Outcome::Applied {} | Outcome::Noop {});
         assert!(outcomes.iter().all(agree), "{outcomes:?}");
         let change = format!("apply {{\"kind\":\"slots\",\"slots\":{to}}}");
-        assert_eq!(site.changes()[before..], [change], "once");
+        assert_eq!(site.changes()[before..], [change], "the change is applied exactly once");
         for agent in agents {
             agent.stop(&site);
         }
@@ -238,13 +246,17 @@ fn an_agent_killed_on_either_side_of_the_change_ends_right_without_a_second_effe
         let ended = agent.ended(&site);
         assert_eq!(ended.signal(), Some(9), "{marker}: {ended}");
         assert_eq!(site.changes().len(), changes, "{marker}: at the moment of the kill");
-        assert!(site.receipt(&agent).is_none(), "{marker}: nothing is known of it yet");
+        assert!(site.receipt(&agent).is_none(), "{marker}: there is no receipt yet");
 
         let agent = site.agent("agent", &urls([&a, &b, &c]));
         let receipt = site.eventually("a receipt", || site.receipt(&agent));
         assert_eq!(receipt.outcome, Outcome::Applied {}, "{marker}");
         assert_eq!((receipt.before, receipt.after, receipt.counter), (slots(3), slots(6), 1), "{marker}");
-        assert_eq!(site.changes(), [r#"apply {"kind":"slots","slots":6}"#], "{marker}: once");
+        assert_eq!(
+            site.changes(),
+            [r#"apply {"kind":"slots","slots":6}"#],
+            "{marker}: the change is applied exactly once"
+        );
         agent.stop(&site);
     }
 }
@@ -258,9 +270,10 @@ fn a_contradiction_ends_the_agent_at_every_start_until_it_is_cleared() {
     site.eventually("a receipt", || site.receipt(&agent));
     quorum.publish(&plan_from(37, 3, 7));
     assert_eq!(agent.ended(&site).code(), Some(4));
-    let told = site.told(&agent, "equivocation", |_| true).expect("it says so");
-    let contradiction = told["contradiction"].as_str().expect("it names it").to_owned();
-    let receipt = site.receipt(&agent).expect("it accounts for it");
+    let told = site.told(&agent, "equivocation", |_| true).expect("the agent reports the equivocation");
+    let contradiction =
+        told["contradiction"].as_str().expect("the event identifies the contradiction").to_owned();
+    let receipt = site.receipt(&agent).expect("the agent wrote a receipt");
     assert_eq!(receipt.outcome, Outcome::Refused { why: Refusal::Contradiction });
 
     quorum.publish(&plan_from(38, 6, 8));
@@ -281,7 +294,7 @@ fn a_contradiction_ends_the_agent_at_every_start_until_it_is_cleared() {
     assert_eq!(clear(&contradiction), Some(0));
     for number in 1..=2 {
         let name = format!("agent.state/contradiction-{contradiction}-{number}.json");
-        assert!(site.path(&name).exists(), "the documents stay");
+        assert!(site.path(&name).exists(), "the contradictory documents are kept");
     }
     let agent = site.agent("agent", &urls([&a, &b, &c]));
     let receipt = || site.receipt(&agent).filter(|receipt| receipt.seq == CycleNumber::new(38));

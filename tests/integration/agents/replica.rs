@@ -1,7 +1,7 @@
-//! Replicas that a test scripts: sockets that serve what the quorum certified, or lies of every kind.
+//! Mock replicas that serve either the documents that the quorum certified or one of many faulty responses.
 //!
-//! They are threads with plain sockets, because no HTTP server would send what these send. Invariant: honest
-//! replicas of one [`Quorum`] serve the same head under one number.
+//! They use threads and plain sockets, because no HTTP server would send such responses. Invariant: honest
+//! replicas of the same [`Quorum`] serve the same head for a given head number.
 
 use std::{
     io::{self, Read as _, Write as _},
@@ -22,10 +22,10 @@ use quorate_documents::{
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{CycleNumber, Digest, HeadNumber, Millis, Shard, TargetId};
 
-/// A new head is certified so often; an agent's `stale_after` is well above.
+/// The interval at which a new head is certified. An agent's `stale_after` is much longer.
 const SLOT: Duration = Duration::from_secs(1);
 
-/// The fixture's plan, issued a moment ago.
+/// Returns the fixture's plan, issued one second ago.
 pub(crate) fn plan_of_today() -> Plan {
     let now = wall_clock();
     Plan {
@@ -36,7 +36,7 @@ pub(crate) fn plan_of_today() -> Plan {
     }
 }
 
-/// What the honest replicas have agreed on, shared by all of them.
+/// A handle to the agreed state that all honest mock replicas share.
 #[derive(Clone, Debug)]
 pub(crate) struct Quorum(Arc<Shared>);
 
@@ -57,7 +57,7 @@ struct Agreed {
 }
 
 impl Quorum {
-    /// A quorum that has certified no plan; its heads rise until it is dropped.
+    /// Starts a quorum with no certified plan. It keeps certifying new heads until it is dropped.
     pub(crate) fn start() -> Self {
         let mut head = head_of(1, Mode::Act, &plan());
         head.time = wall_clock();
@@ -80,7 +80,7 @@ impl Quorum {
         self.0.agreed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A new head, after this change.
+    /// Applies `change` and certifies a new head.
     fn change(&self, change: impl FnOnce(&mut Agreed)) {
         let mut agreed = self.agreed();
         change(&mut agreed);
@@ -98,17 +98,17 @@ impl Quorum {
         });
     }
 
-    /// Whether honest replicas have the plan itself, not only the head that names it.
+    /// Sets whether honest replicas serve the plan itself, or only the head that references it.
     pub(crate) fn serve_plan(&self, serves: bool) {
         self.change(|agreed| agreed.serves_plan = serves);
     }
 
-    /// The receipts that honest replicas took.
+    /// Returns the receipts that honest replicas accepted.
     pub(crate) fn receipts(&self) -> Vec<Vec<u8>> {
         self.agreed().receipts.clone()
     }
 
-    /// The newest head's envelope above a number, after at most this wait.
+    /// Waits up to `wait` for a head numbered higher than `after`, and returns its envelope.
     fn head_after(&self, after: u64, wait: Duration) -> Option<Vec<u8>> {
         let is_old = |agreed: &mut Agreed| agreed.head.number.number() <= after;
         let waited = self.0.changed.wait_timeout_while(self.agreed(), wait, is_old);
@@ -122,68 +122,68 @@ impl Quorum {
     }
 }
 
-/// How a replica behaves.
+/// The behaviour of a mock replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Behaviour {
     Honest,
-    /// Takes connections and never says a word.
+    /// Accepts connections but never responds.
     Silent,
-    /// Takes no connections.
+    /// Drops every connection immediately.
     Down,
-    /// Serves the first head there ever was.
+    /// Always serves the very first head.
     OldHead,
-    /// A head above all others, signed by itself.
+    /// Serves a head with a very high number, signed by only one replica.
     ForgedHead,
-    /// A certified head of another shard.
+    /// Serves a certified head of another shard.
     OtherShard,
-    /// A certified head that names other targets only.
+    /// Serves a certified head that lists only other targets.
     OtherTargets,
-    /// Two heads where one was asked for.
+    /// Serves two heads although one was requested.
     TwoHeads,
-    /// Another certified plan of the target.
+    /// Serves a different certified plan for the same target.
     OldPlan,
-    /// A certified plan of another target.
+    /// Serves a certified plan for another target.
     OtherTargetsPlan,
-    /// The right plan, signed by itself.
+    /// Serves the correct plan, signed by only one replica.
     UnsignedPlan,
-    /// No plan, though the head names one.
+    /// Serves no plan, although the head references one.
     NoPlan,
-    /// A body without an end, as fast as it goes.
+    /// Sends an endless response body at full speed.
     EndlessBody,
-    /// A body that comes byte by byte and never ends.
+    /// Sends an endless response body, one byte at a time.
     SlowBody,
-    /// Interim answers without an end.
+    /// Sends `100 Continue` responses forever.
     EndlessInterim,
-    /// A status line that comes byte by byte.
+    /// Sends the status line one byte at a time.
     SlowHead,
-    /// Headers without an end.
+    /// Sends response headers forever.
     EndlessHeaders,
-    /// No HTTP.
+    /// Sends bytes that are not HTTP.
     Garbage,
-    /// HTML, with status 200.
+    /// Responds with HTML and status 200.
     Html,
-    /// JSON of another shape.
+    /// Responds with JSON that does not match the schema.
     OtherJson,
-    /// Half an answer.
+    /// Closes the connection in the middle of the response.
     ClosesMidway,
-    /// Nothing at all.
+    /// Closes the connection without responding.
     ClosesAtOnce,
-    /// An error with a long body.
+    /// Responds with status 500 and a long body.
     Error,
-    /// Status 204.
+    /// Responds with status 204.
     NoContent,
-    /// Sends the agent elsewhere.
+    /// Responds with an HTTP redirect.
     Redirect,
 }
 
-/// A replica that is served until the test ends.
+/// A mock replica that runs until the test exits.
 #[derive(Debug)]
 pub(crate) struct Replica {
     address: SocketAddr,
     down: Arc<AtomicBool>,
-    /// How many requests came to where [`Behaviour::Redirect`] points.
+    /// The number of requests received at the location that [`Behaviour::Redirect`] points to.
     pub(crate) followed: Arc<AtomicU64>,
-    /// How many questions for heads stood open here at once, at most.
+    /// The peak number of concurrent requests for heads.
     pub(crate) most_at_once: Arc<AtomicU64>,
 }
 
@@ -220,7 +220,7 @@ impl Replica {
                 if is_down.load(Ordering::SeqCst) {
                     continue;
                 }
-                // A client that has gone ends the exchange; nobody waits for it.
+                // The thread exits when the client disconnects. It is never joined.
                 thread::spawn(move || served.exchange(stream));
             }
         });
@@ -231,13 +231,13 @@ impl Replica {
         format!("http://{}", self.address)
     }
 
-    /// Comes up, when it was down; it is then honest.
+    /// Brings the replica up if it was down. It then behaves honestly.
     pub(crate) fn up(&self) {
         self.down.store(false, Ordering::SeqCst);
     }
 }
 
-/// One request.
+/// An HTTP request received by a mock replica.
 pub(crate) struct Asked {
     pub(crate) path: String,
     body: Vec<u8>,
@@ -287,7 +287,7 @@ impl Served {
         self.quorum.head_after(after, Duration::from_secs(wait)).into_iter().collect()
     }
 
-    /// The documents in an answer about heads.
+    /// Returns the documents to send in response to a request for heads.
     fn heads(&self, path: &str) -> Vec<Vec<u8>> {
         let mut head = self.quorum.agreed().head.clone();
         match self.behaviour {
@@ -325,11 +325,11 @@ impl Served {
             | Behaviour::ClosesAtOnce
             | Behaviour::Error
             | Behaviour::NoContent
-            | Behaviour::Redirect => unreachable!("these do not get as far as a document"),
+            | Behaviour::Redirect => unreachable!("these behaviours never serve a document"),
         }
     }
 
-    /// The documents in an answer about plans.
+    /// Returns the documents to send in response to a request for plans.
     fn plans(&self) -> Vec<Vec<u8>> {
         let plan = self.quorum.agreed().plan.clone();
         let certified = |plan: &Plan| vec![sealed_plan(plan)];
@@ -348,7 +348,8 @@ impl Served {
         }
     }
 
-    /// Lies that are told below the documents, in answer to all questions.
+    /// Sends the faulty response of a behaviour that acts at the HTTP or TCP level, whatever the request.
+    /// Returns `None` for other behaviours.
     fn transport_lie(&self, stream: &mut TcpStream) -> Option<io::Result<()>> {
         let chunked =
             "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ntransfer-encoding: chunked\r\n\r\n";
@@ -404,7 +405,7 @@ fn number_in(path: &str, name: &str) -> u64 {
     digits.parse().unwrap_or_default()
 }
 
-/// Answers with JSON.
+/// Writes an HTTP response with a JSON body.
 pub(crate) fn json(stream: &mut TcpStream, status: &str, body: &str) -> io::Result<()> {
     let length = body.len();
     let head =
@@ -412,20 +413,20 @@ pub(crate) fn json(stream: &mut TcpStream, status: &str, body: &str) -> io::Resu
     stream.write_all(&[head.as_bytes(), body.as_bytes()].concat())
 }
 
-/// Says this and breaks off.
+/// Writes `text` and closes the connection.
 fn closing(stream: &mut TcpStream, text: &str) -> io::Result<()> {
     stream.write_all(text.as_bytes())?;
     stream.shutdown(std::net::Shutdown::Both)
 }
 
-/// Says the same again and again until the other side has had enough.
+/// Writes `first`, then repeats `again` until the client disconnects.
 fn endless(stream: &mut TcpStream, first: &str, again: &str, pause: Duration) -> io::Result<()> {
     stream.write_all(first.as_bytes())?;
     stream.set_read_timeout(Some(Duration::from_millis(1)))?;
     loop {
         stream.write_all(again.as_bytes())?;
         thread::sleep(pause);
-        // The other side's end is seen by reading, also when there is nothing to write.
+        // Read to detect a disconnect, even when there is nothing to write.
         match stream.read(&mut [0]) {
             Ok(0) => return Ok(()),
             Ok(_) => {}
@@ -435,7 +436,7 @@ fn endless(stream: &mut TcpStream, first: &str, again: &str, pause: Duration) ->
     }
 }
 
-/// The next request on a connection; `None` at its end.
+/// Reads the next request from a connection. Returns `None` if the connection is closed.
 pub(crate) fn read_request(stream: &mut TcpStream) -> io::Result<Option<Asked>> {
     let mut bytes = Vec::new();
     let end = loop {

@@ -1,7 +1,8 @@
-//! Documents whose keys and signatures were crafted against lax verifiers. They are committed under `docs/vectors`,
-//! so that verifiers in other languages can be tried on them; this file makes them.
+//! Generates documents whose keys and signatures are crafted to fool lax verifiers. They are committed under
+//! `docs/vectors` as test vectors for verifiers in other languages.
 //!
-//! To write the file anew after the formats have changed: `QUORATE_WRITE_VECTORS=1 cargo test --test integration documents::`.
+//! To regenerate the file after a format change, run `QUORATE_WRITE_VECTORS=1 cargo test --test integration
+//! documents::`.
 
 use curve25519_dalek::{
     constants::{ED25519_BASEPOINT_TABLE, EIGHT_TORSION},
@@ -22,8 +23,8 @@ use quorate_types::{Digest, Envelope, SecretKey, Signature, UnixMillis, pae};
 
 const FILE: &str = "docs/vectors/documents-refused.json";
 
-/// The second encodings of points of small order: y + p where that fits, and a sign bit on x = 0. The least
-/// significant byte comes first.
+/// The non-canonical encodings of small-order points, little-endian: y + p where that fits, and x = 0 with
+/// the sign bit set.
 const SECOND_ENCODINGS: [[u8; 32]; 6] = [
     bytes(0x01, 0x00, 0x80),
     bytes(0xec, 0xff, 0xff),
@@ -46,7 +47,7 @@ const fn bytes(first: u8, middle: u8, last: u8) -> [u8; 32] {
     bytes
 }
 
-/// What is committed: envelopes as text, because every byte of them counts.
+/// The contents of the committed vector file. Envelopes are stored as strings to preserve their exact bytes.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Vectors {
     about: String,
@@ -60,7 +61,7 @@ struct Vector {
     plan: String,
 }
 
-/// The secret scalar of replica 0, as Ed25519 derives it from the seed.
+/// Returns the secret scalar of replica 0, as Ed25519 derives it from the seed.
 fn secret_scalar() -> Scalar {
     let hash = Sha512::digest(replica_keys()[0].to_seed());
     let half: [u8; 32] = hash[..32].try_into().expect("it is half of 64 bytes");
@@ -77,7 +78,8 @@ fn signature(nonce: [u8; 32], s: [u8; 32]) -> Signature {
     Signature::from_bytes(both.try_into().expect("it is 64 bytes"))
 }
 
-/// The plan signed well by all replicas but 0, and by 0 as given.
+/// Returns the plan's envelope with the crafted signature for replica 0 and valid signatures from the other
+/// replicas.
 fn plan_with(plan: &Plan, keyid: Digest, crafted: Signature) -> Vec<u8> {
     let body = plan.to_bytes();
     let message = pae(PLAN_TYPE, &body);
@@ -91,8 +93,8 @@ fn text(bytes: Vec<u8>) -> String {
     String::from_utf8(bytes).expect("JSON is UTF-8")
 }
 
-/// R is an encoding of a point of small order and s = k * a: where R is the identity, the equation that OpenSSL
-/// checks holds.
+/// Returns vectors in which R encodes a small-order point and s = k * a. If R is the identity, the equation
+/// that OpenSSL checks holds.
 fn small_nonces() -> Vec<Vector> {
     let (key, message) = (replica_keys()[0].public(), pae(PLAN_TYPE, &plan().to_bytes()));
     let points = EIGHT_TORSION.map(|point| point.compress().to_bytes());
@@ -110,8 +112,8 @@ fn small_nonces() -> Vec<Vector> {
         .collect()
 }
 
-/// Replica 0's key has a torsion part, which no verifier can see; the plan is varied until the equation without
-/// the cofactor holds with an R of small order.
+/// Returns vectors in which replica 0's key has a torsion component, which no verifier detects. The plan is
+/// varied until the cofactorless equation holds with a small-order R.
 fn small_nonces_under_a_mixed_key() -> Vec<Vector> {
     let torsion = EIGHT_TORSION[1];
     let mixed: EdwardsPoint = &secret_scalar() * ED25519_BASEPOINT_TABLE + torsion;
@@ -135,7 +137,7 @@ fn small_nonces_under_a_mixed_key() -> Vec<Vector> {
                     plan_with(&plan, Digest::of(&mixed), signature(nonce, (k * secret_scalar()).to_bytes()))
                 })
             })
-            .expect("one in eight fits")
+            .expect("one in eight variations satisfies the equation")
     };
     EIGHT_TORSION
         .iter()
@@ -148,7 +150,7 @@ fn small_nonces_under_a_mixed_key() -> Vec<Vector> {
         .collect()
 }
 
-/// A good signature with s spelled otherwise.
+/// Returns vectors that replace s in a valid signature with an unreduced value.
 fn large_scalars() -> Vec<Vector> {
     let key = &replica_keys()[0];
     let good = *key.sign(&pae(PLAN_TYPE, &plan().to_bytes())).as_bytes();
@@ -187,11 +189,11 @@ fn sum(a: [u8; 32], b: [u8; 32]) -> [u8; 32] {
     })
 }
 
-/// Roots with a replica's key that is not a point, not canonical or of small order. The plan is signed by a quorum of
-/// the others.
+/// Returns roots in which one replica's key is not a curve point, is non-canonical or has small order. A
+/// quorum of the other replicas signs the plan.
 fn inadmissible_keys() -> Vec<Vector> {
     let points = EIGHT_TORSION.map(|point| point.compress().to_bytes());
-    // y = 2 lies on no point; y = p + 3 and p + 4 are second encodings of others.
+    // No curve point has y = 2. y = p + 3 and y = p + 4 are non-canonical encodings of other points.
     let others = [bytes(2, 0, 0), bytes(0xf0, 0xff, 0x7f), bytes(0xf1, 0xff, 0x7f)];
     let keys = points.into_iter().chain(SECOND_ENCODINGS).chain(others).enumerate();
     keys.map(|(number, key)| {
@@ -225,7 +227,7 @@ fn crafted_documents_are_the_committed_ones_and_all_three_verifiers_refuse_them(
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(FILE);
     if std::env::var_os("QUORATE_WRITE_VECTORS").is_some() {
         let text = serde_json::to_string_pretty(&made).expect("texts are valid JSON");
-        fs::write(&path, text + "\n").expect("the folder is writable");
+        fs::write(&path, text + "\n").expect("the directory is writable");
     }
     let committed: Vectors =
         serde_json::from_slice(&fs::read(&path).expect("it is committed")).expect("it is JSON");
@@ -238,7 +240,7 @@ fn crafted_documents_are_the_committed_ones_and_all_three_verifiers_refuse_them(
 
 #[test]
 fn the_same_documents_pass_when_the_crafted_replica_signs_well() {
-    // What is refused above is refused for what was crafted, and for nothing else.
+    // This shows that the crafted part is the only reason why the documents above are rejected.
     let key = &replica_keys()[0];
     let good = plan_with(&plan(), key.public().id(), key.sign(&pae(PLAN_TYPE, &plan().to_bytes())));
     assert!(library(&Documents { plan: good, head: None, ..Documents::good() }));
@@ -253,7 +255,8 @@ fn body_of(envelope: &str) -> Vec<u8> {
     Envelope::from_json(envelope.as_bytes()).expect("it is well formed").unverified_body().to_vec()
 }
 
-/// Loads the functions of the script named in `argv[1]` without running it, and tries them on the vectors.
+/// Python code that loads the functions of the script in `argv[1]` without running it, and tests them on the
+/// vectors.
 const PRIMITIVES: &str = r#"
 import hashlib, json, sys
 functions = {}

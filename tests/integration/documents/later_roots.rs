@@ -1,4 +1,4 @@
-//! Roots of later epochs, with every field that the program writes.
+//! Tests roots of later epochs, with every field that quorate writes.
 
 use super::verifiers::{Documents, assert_all};
 use crate::harness::fixture::{cluster_of, owner_keys, plan, replica_keys, root, seal, sealed_plan};
@@ -8,7 +8,8 @@ use quorate_documents::{
 };
 use quorate_types::{Digest, Epoch, Height, Millis, Protocol};
 
-/// Every field is named, so that a new one does not compile until the script is shown to read it.
+/// Returns a root of epoch 5. It lists every field, so that adding one breaks the build until this test shows
+/// that `examples/verify.py` reads it.
 fn later(protocol: Protocol, is_full: bool) -> Root {
     let Root { mut replicas, owners, operators, owner_threshold, genesis, not_after, .. } = root();
     replicas

@@ -1,5 +1,5 @@
-//! Every byte of every envelope, changed one at a time: the result is refused, or it is a second spelling of the
-//! very same body and signers.
+//! Mutates every byte of every envelope, one at a time. Each result must either be rejected or decode to the
+//! same body and signers.
 
 use super::verifiers::{Documents, Files, library};
 use crate::harness::fixture::{
@@ -17,14 +17,14 @@ use quorate_execute::offline::verify_documents;
 use quorate_knowledge::operator_request::VerifiedOperatorRequest;
 use quorate_types::{Digest, Envelope, KeyId};
 
-/// What an accepted envelope says.
+/// The body digest and signers of an accepted envelope.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Meaning {
     body: Digest,
     signers: Vec<KeyId>,
 }
 
-/// A change of one place in bytes.
+/// A function that mutates bytes at a given offset.
 type Change = fn(&[u8], usize) -> Vec<u8>;
 
 const CHANGES: [(&str, Change); 10] = [
@@ -46,7 +46,7 @@ fn flipped(bytes: &[u8], at: usize, bits: u8) -> Vec<u8> {
     changed
 }
 
-/// Changes every place in every way. Returns how many changed envelopes were accepted.
+/// Applies every mutation at every offset, and returns the number of mutated envelopes that were accepted.
 fn survives(envelope: &[u8], read: impl Fn(&[u8]) -> Option<Meaning>) -> usize {
     let meaning = read(envelope).expect("the envelope itself is accepted");
     let mut accepted = 0;
@@ -65,9 +65,11 @@ fn meaning(envelope: &Envelope, signers: &[KeyId]) -> Meaning {
     Meaning { body: Digest::of(envelope.unverified_body()), signers: signers.to_vec() }
 }
 
-/// How many tokens an envelope's JSON has: before each, and nowhere else, a space means nothing.
+/// Returns the number of JSON tokens in an envelope. A space can be inserted before each token, and nowhere
+/// else, without changing the content.
 const fn tokens(signatures: usize) -> usize {
-    // Three fields of three tokens with two commas, a list, an object; a signature is an object of two fields.
+    // The envelope has three fields of three tokens each, two commas, a list and an object. Each signature is
+    // an object with two fields.
     let envelope = 13;
     envelope + signatures * 10
 }
@@ -138,7 +140,7 @@ fn the_script_gives_the_librarys_verdict_on_changed_bytes() {
     let mut cases = Vec::new();
     for place in places {
         let whole = place(&mut good.clone()).clone();
-        // Every third place: three and ten have no common factor, so all ways come up.
+        // Mutate every third offset. Three and ten are coprime, so all ten mutations are used.
         for at in (0..whole.len()).step_by(3) {
             let (what, change) = CHANGES[at % CHANGES.len()];
             let mut documents = good.clone();

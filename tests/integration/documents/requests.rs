@@ -1,7 +1,7 @@
-//! Operators' requests byte by byte: those of every kind that are well formed, and forms that are refused though signed. They
-//! are committed in `docs/vectors`, for whoever writes or reads requests in another language.
+//! Generates test vectors for operator requests: well-formed requests of every kind, and signed requests that
+//! must be rejected. They are committed in `docs/vectors` for implementations in other languages.
 //!
-//! Invariant: the committed file is what this test makes.
+//! Invariant: the committed file equals the output of this test.
 
 use serde::{Deserialize, Serialize};
 use std::{fs, path::Path};
@@ -17,7 +17,7 @@ use quorate_types::{Digest, SecretKey};
 
 const FILE: &str = "docs/vectors/operator-requests.json";
 
-/// What is committed: envelopes as text, because every byte of them counts.
+/// The contents of the committed vector file. Envelopes are stored as strings to preserve their exact bytes.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Vectors {
     about: String,
@@ -45,7 +45,7 @@ fn resume(targets: Selection) -> OperatorRequest {
     of(OperatorAction::Resume { targets, seen: seen.into() })
 }
 
-/// A change to these policies: the base64 of a list's bytes.
+/// Returns a request to change the policies to `list`, a base64-encoded policy list.
 fn change(list: &str) -> OperatorRequest {
     let policies = PolicyList::try_from(list.to_owned()).expect("it is a list");
     of(OperatorAction::ChangePolicies {
@@ -83,7 +83,7 @@ fn well_formed() -> Vec<(&'static str, OperatorRequest)> {
     ]
 }
 
-/// Bodies that the operator signed and that are not requests.
+/// Returns bodies that are not valid requests, even when the operator signs them.
 fn malformed() -> Vec<(&'static str, String)> {
     let body = text(resume(Selection::All(All::All)).to_bytes());
     let (before, seen) = body.split_once(",\"seen\":{").expect("it has seen stops");
@@ -142,7 +142,7 @@ fn operators_requests_are_the_committed_ones_and_only_the_well_formed_verify() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(FILE);
     if std::env::var_os("QUORATE_WRITE_VECTORS").is_some() {
         let text = serde_json::to_string_pretty(&made).expect("texts are valid JSON");
-        fs::write(&path, text + "\n").expect("the folder is writable");
+        fs::write(&path, text + "\n").expect("the directory is writable");
     }
     let committed: Vectors =
         serde_json::from_slice(&fs::read(&path).expect("it is committed")).expect("it is JSON");

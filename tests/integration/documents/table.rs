@@ -1,4 +1,5 @@
-//! What people would try: signers, quorums, other epochs and clusters and types, second spellings, sizes.
+//! Table-driven tests of tampered documents: wrong signers, incomplete quorums, other epochs, clusters and
+//! types, alternative encodings, and size limits.
 
 use base64::Engine as _;
 
@@ -24,12 +25,13 @@ fn named<const N: usize>(cases: [(&str, Documents); N]) -> Cases {
     cases.map(|(what, documents)| (what.to_owned(), documents)).into()
 }
 
-/// The good documents with this plan's envelope.
+/// Returns the valid documents with the plan's envelope replaced.
 fn with_plan(envelope: Vec<u8>) -> Documents {
     Documents { plan: envelope, ..Documents::good() }
 }
 
-/// Documents of a changed root's own cluster, so that nothing but the change can be refused.
+/// Returns a modified root with a matching plan and head, so that only the modification can cause a
+/// rejection.
 fn with_root(change: impl FnOnce(&mut Root)) -> Documents {
     let mut root = root();
     change(&mut root);
@@ -44,14 +46,14 @@ fn operator(root: &mut Root, name: &str, seed: u8) {
     root.operators.push(RootOperator { name: name.to_owned(), ed25519, owner: "owner-0".to_owned() });
 }
 
-/// The good documents with a part of the plan's envelope replaced.
+/// Returns the valid documents with `from` replaced by `to` in the plan's envelope.
 fn with_text(from: &str, to: &str) -> Documents {
     let text = String::from_utf8(Documents::good().plan).expect("JSON is UTF-8");
     assert!(text.contains(from), "{from} does not occur in {text}");
     with_plan(text.replacen(from, to, 1).into_bytes())
 }
 
-/// A plan with this body that a quorum signed, and a head that names it.
+/// Returns documents with a quorum-signed plan that has this body, and a head that references it.
 fn with_body(body: Vec<u8>) -> Documents {
     let mut head = head_of(7, Mode::Act, &plan());
     head.targets[0].plan = Digest::of(&body);
@@ -68,14 +70,14 @@ fn body_text(from: &str, to: &str) -> Documents {
     with_body(text.replacen(from, to, 1).into_bytes())
 }
 
-/// The plan's body followed by spaces up to so many bytes.
+/// Returns documents whose plan body is padded with spaces to `bytes` bytes.
 fn padded(bytes: usize) -> Documents {
     let mut body = plan().to_bytes();
     body.resize(bytes, b' ');
     with_body(body)
 }
 
-/// The one string in the good plan's envelope behind this field's first occurrence.
+/// Returns the string value of the first occurrence of `field` in the valid plan's envelope.
 fn value_of(field: &str) -> String {
     let text = String::from_utf8(Documents::good().plan).expect("JSON is UTF-8");
     let start = text.find(&format!("\"{field}\":\"")).expect("it has the field") + field.len() + 4;
@@ -106,7 +108,7 @@ fn everything_that_is_well_formed_passes() {
     );
 }
 
-/// The good plan's first signature, and the whole envelope with its signatures in reverse order.
+/// Returns the valid plan's first signature, and its whole envelope with the signatures in reverse order.
 fn signatures_as_text() -> (String, String) {
     let text = String::from_utf8(Documents::good().plan).expect("JSON is UTF-8");
     let list = text.find("[{").expect("there are signatures") + 1;
@@ -238,7 +240,7 @@ fn second_spellings_of_an_envelope_are_refused() {
     let (payload, sig, keyid) = (value_of("payload"), value_of("sig"), value_of("keyid"));
     let engine = base64::engine::general_purpose::STANDARD;
     let signature = engine.decode(&sig).expect("it is base64");
-    // A signature's 64 bytes end in two base64 characters of which the last has four bits without a meaning.
+    // The base64 of a 64-byte signature ends in a group of two characters. The last one has four unused bits.
     assert!(sig.ends_with("=="));
     let next = |char: char| char::from(char as u8 + 1);
     let last = sig.chars().rev().nth(2).expect("it is long");

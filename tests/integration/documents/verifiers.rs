@@ -1,6 +1,4 @@
-//! The three verifiers, each as its users call it.
-//!
-//! Invariant: a verifier that does not give a clear verdict fails the test.
+//! Wrappers that invoke each of the three verifiers the way its users do.
 
 use std::{
     fs,
@@ -13,7 +11,7 @@ use crate::harness::fixture::{head_of, plan, root, sealed_head, sealed_plan, sea
 use quorate_documents::head::Mode;
 use quorate_execute::offline::verify_documents;
 
-/// Documents that are verified together, as envelopes' JSON.
+/// A root, a plan and an optional head that are verified together, each as a JSON envelope.
 #[derive(Clone, Debug)]
 pub(crate) struct Documents {
     pub(crate) root: Vec<u8>,
@@ -22,7 +20,7 @@ pub(crate) struct Documents {
 }
 
 impl Documents {
-    /// A root, a plan and a head that pass.
+    /// Returns a valid root, plan and head.
     pub(crate) fn good() -> Self {
         Self {
             root: sealed_root(&root()),
@@ -32,12 +30,12 @@ impl Documents {
     }
 }
 
-/// Whether the library accepts them.
+/// Returns whether the library accepts the documents.
 pub(crate) fn library(documents: &Documents) -> bool {
     verify_documents(&documents.root, &documents.plan, documents.head.as_deref()).is_ok()
 }
 
-/// Files of many documents; what several share is written once.
+/// Temporary files for many documents. Content that several cases share is written only once.
 #[derive(Debug)]
 pub(crate) struct Files {
     folder: tempfile::TempDir,
@@ -45,14 +43,14 @@ pub(crate) struct Files {
     next: usize,
 }
 
-/// How many recent files are looked through for equal content.
+/// The number of written files that are cached for reuse by cases with identical content.
 const SHARED: usize = 4;
 
 impl Files {
     pub(crate) fn new() -> Self {
-        let folder = tempfile::tempdir().expect("a folder for the test");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let mut files = Self { folder, written: Vec::new(), next: 0 };
-        // The ones that most cases share come first, and so stay.
+        // Write the documents that most cases share first, so that they are never evicted.
         files.paths(&Documents::good());
         files
     }
@@ -63,7 +61,7 @@ impl Files {
         }
         let path = self.folder.path().join(format!("{}.json", self.next));
         self.next += 1;
-        fs::write(&path, bytes).expect("the folder is writable");
+        fs::write(&path, bytes).expect("the directory is writable");
         if self.written.len() == SHARED {
             self.written.pop();
         }
@@ -78,7 +76,7 @@ impl Files {
         paths
     }
 
-    /// Whether `quorate verify` accepts them.
+    /// Returns whether `quorate verify` accepts the documents.
     pub(crate) fn command(&mut self, documents: &Documents) -> bool {
         let paths = self.paths(documents);
         let flags = ["--root", "--plan", "--head"];
@@ -95,7 +93,8 @@ impl Files {
         }
     }
 
-    /// Whether `examples/verify.py` accepts each of them. One process runs the script again and again.
+    /// Returns whether `examples/verify.py` accepts each set of documents. A single Python process runs the
+    /// script for all sets.
     pub(crate) fn python(&mut self, all: &[Documents]) -> Vec<bool> {
         let mut lines = String::new();
         for documents in all {
@@ -107,13 +106,14 @@ impl Files {
         let verdict = |code: &str| match code {
             "0" => true,
             "4" => false,
-            other => panic!("the script ended with {other}"),
+            other => panic!("the script exited with {other}"),
         };
         told.lines().map(verdict).collect()
     }
 }
 
-/// Runs the script named in `argv[1]` once a line of standard input, which holds its arguments as JSON.
+/// Python code that runs the script in `argv[1]` once per line of standard input. Each line holds the
+/// script's arguments as JSON.
 const AGAIN_AND_AGAIN: &str = r#"
 import contextlib, io, json, sys
 script = compile(open(sys.argv[1]).read(), sys.argv[1], "exec")
@@ -128,7 +128,7 @@ for line in sys.stdin:
     print(code)
 "#;
 
-/// Runs Python code with the path of `examples/verify.py` as its argument; its standard output.
+/// Runs Python code with the path of `examples/verify.py` as its argument, and returns its standard output.
 pub(crate) fn run_python(code: &str, input: &str) -> String {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/verify.py");
     let mut child = Command::new("python3")
@@ -141,9 +141,9 @@ pub(crate) fn run_python(code: &str, input: &str) -> String {
         .expect("python3 is installed (scripts/setup test)");
     let mut stdin = child.stdin.take().expect("it is a pipe");
     let input = input.to_owned();
-    // Written beside the reading, or both sides would wait for a full pipe.
+    // Write on a separate thread. Otherwise both processes could deadlock on full pipes.
     let writing = std::thread::spawn(move || stdin.write_all(input.as_bytes()));
-    let output = child.wait_with_output().expect("it is a child");
+    let output = child.wait_with_output().expect("the child process can be awaited");
     let written = writing.join().expect("it does not panic");
     let complaint = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{complaint}");
@@ -151,7 +151,7 @@ pub(crate) fn run_python(code: &str, input: &str) -> String {
     String::from_utf8(output.stdout).expect("it writes UTF-8")
 }
 
-/// All three verifiers give this verdict on each of the documents.
+/// Asserts that all three verifiers return the `expected` verdict for every case.
 pub(crate) fn assert_all(expected: bool, cases: &[(String, Documents)]) {
     let mut files = Files::new();
     let documents: Vec<Documents> = cases.iter().map(|(_, documents)| documents.clone()).collect();

@@ -1,4 +1,4 @@
-//! The Wycheproof set for Ed25519 under our rule for signatures.
+//! Runs the Wycheproof Ed25519 test vectors against quorate's strict signature verification.
 
 use quorate_types::{PublicKey, Signature};
 use wycheproof::{
@@ -6,12 +6,12 @@ use wycheproof::{
     eddsa::{TestName, TestSet},
 };
 
-/// Vectors that the set calls valid and our stricter rule refuses.
+/// The vectors that Wycheproof marks as valid but quorate's stricter verification rejects.
 const REFUSED_THOUGH_VALID: [usize; 0] = [];
 
 #[test]
 fn every_invalid_vector_is_refused_and_every_valid_one_accepted_but_for_those_listed() {
-    let set = TestSet::load(TestName::Ed25519).expect("the crate holds it");
+    let set = TestSet::load(TestName::Ed25519).expect("the crate includes the test set");
     let (mut valid, mut invalid, mut refused) = (0, 0, Vec::new());
     for group in &set.test_groups {
         let key: [u8; 32] = group.key.pk.as_slice().try_into().expect("a key has 32 bytes");

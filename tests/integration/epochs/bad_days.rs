@@ -1,4 +1,5 @@
-//! Epochs when something else goes wrong too: a restore, a leaver with the only certificate, an unneeded recovery root, a frozen replica.
+//! Tests epoch changes combined with other failures: a restore from backup, a departing replica that holds
+//! the only certificate, an unneeded recovery root, and a frozen replica.
 
 use std::{fs, process::Command};
 
@@ -18,7 +19,7 @@ use quorate_types::{Digest, Epoch};
 fn refused(cluster: &mut Cluster, place: usize) -> String {
     fs::write(cluster.log(place, "log"), "").expect("the directory is writable");
     cluster.start_without_waiting(place);
-    let ended = poll(|| cluster.ended(place)).expect("it ends by itself");
+    let ended = poll(|| cluster.ended(place)).expect("the replica exits by itself");
     let log = fs::read_to_string(cluster.log(place, "log")).expect("it was written");
     assert_eq!(ended.code(), Some(4), "{log}");
     log
@@ -62,7 +63,7 @@ fn a_restore_by_the_guide_votes_again_and_a_missing_journal_is_refused() {
     // Without r2, nothing commits unless r3 votes.
     cluster.kill(2);
     cluster.checkpoints(0, 2);
-    assert_eq!(cluster.status(0).expect("it runs").evidence, []);
+    assert_eq!(cluster.status(0).expect("the replica is running").evidence, []);
 }
 
 #[test]
@@ -71,18 +72,27 @@ fn a_leaver_serves_the_end_of_its_epoch_across_restarts_until_the_next_committee
     let change = Change::to(&cluster, 2);
     asking(&cluster.http, cluster.folder.path(), &[], &change.typed("cluster remove next.toml r3"));
     cluster.kill(2);
-    assert!(submit_to(&cluster.http, &cluster, &change).wait().expect("it is a child").success());
-    assert!(poll(|| cluster.ended(3)).expect("two of three have it").success());
+    assert!(
+        submit_to(&cluster.http, &cluster, &change)
+            .wait()
+            .expect("the child process can be awaited")
+            .success()
+    );
+    assert!(
+        poll(|| cluster.ended(3))
+            .expect("r3 exits once two of the three remaining replicas have the final checkpoint")
+            .success()
+    );
 
-    // As if it had been killed earlier, and were the only one that r2 can reach.
+    // Simulate that r3 was killed before it finished leaving, and is the only replica that r2 can reach.
     [0, 1].into_iter().for_each(|place| cluster.kill(place));
     fs::remove_file(cluster.layout.replica(3).join("left")).expect("it has finished once");
     cluster.start_without_waiting(3);
     cluster.start(2);
-    cluster.eventually("r2 to learn of the end", || cluster.status(2).filter(|it| it.epoch == Epoch::new(2)));
+    cluster.eventually("r2 to reach epoch 2", || cluster.status(2).filter(|it| it.epoch == Epoch::new(2)));
     assert_eq!(cluster.ended(3), None, "the other two are a quorum without it");
     cluster.start(0);
-    assert_eq!(poll(|| cluster.ended(3)).expect("it is done").code(), Some(4));
+    assert_eq!(poll(|| cluster.ended(3)).expect("the replica exits").code(), Some(4));
     [0, 2].into_iter().for_each(|place| cluster.kill(place));
     assert!(refused(&mut cluster, 3).contains("it has left the cluster"));
 }
@@ -107,8 +117,11 @@ fn a_recovery_root_that_was_not_needed_raises_an_alarm_and_rolls_nobody_back() {
     let owners =
         [0, 1, 2].map(|place| read_secret_key(&cluster.layout.owner_key(place)).expect("it is there"));
     let ending = Ending::Lost { next: seal(ROOT_TYPE, next.to_bytes(), &owners) };
-    fs::write(config.data_dir.join("ended-1"), borsh::to_vec(&ending).expect("memory takes all"))
-        .expect("it is ours");
+    fs::write(
+        config.data_dir.join("ended-1"),
+        borsh::to_vec(&ending).expect("serializing to memory cannot fail"),
+    )
+    .expect("the test has write access");
     cluster.start_without_waiting(3);
 
     for place in 0..3 {
@@ -123,11 +136,12 @@ fn a_recovery_root_that_was_not_needed_raises_an_alarm_and_rolls_nobody_back() {
 #[test]
 fn a_frozen_replica_is_shown_as_not_voting_until_it_votes_again() {
     let (cluster, _engine) = running();
-    let frozen = cluster.running[3].as_ref().expect("it runs").id();
+    let frozen = cluster.running[3].as_ref().expect("the replica is running").id();
     let not_voting = || Some(Vec::from_iter(cluster.status(0)?.peers.iter().map(|peer| peer.not_voting)));
     signal(frozen, Signal::STOP);
-    cluster
-        .eventually("r3 alone to be shown", || not_voting().filter(|peers| *peers == [false, false, true]));
+    cluster.eventually("only r3 to be shown as not voting", || {
+        not_voting().filter(|peers| *peers == [false, false, true])
+    });
     signal(frozen, Signal::CONT);
     cluster.eventually("r3 to vote again", || not_voting().filter(|peers| *peers == [false; 3]));
 }

@@ -1,4 +1,5 @@
-//! What is refused or pointed out before anyone signs a root, and files as people save and move them.
+//! Tests the errors and warnings that are shown before a root is signed, and files that users have moved or
+//! saved in other encodings.
 
 use std::{fs, path::Path};
 
@@ -6,7 +7,7 @@ use super::{at, quorate};
 
 const POLICY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/policies/airflow.toml");
 
-/// Founds a cluster whose replicas have DNS names.
+/// Creates a cluster whose replicas have DNS names.
 fn founded(http: &str) -> tempfile::TempDir {
     let home = tempfile::tempdir().expect("a temporary directory");
     let replicas = (0..4).map(|place| format!(" --replica r{place}.example.invalid:7100={http}:8100"));
@@ -23,7 +24,8 @@ fn fails(home: &Path, code: i32, command: &str) -> String {
 }
 
 fn edit(file: &Path, change: impl FnOnce(String) -> String) {
-    fs::write(file, change(fs::read_to_string(file).expect("it is there"))).expect("it is ours");
+    fs::write(file, change(fs::read_to_string(file).expect("it is there")))
+        .expect("the test has write access");
 }
 
 #[test]
@@ -37,7 +39,7 @@ fn a_replicas_directory_works_alone_also_with_files_saved_on_windows() {
     let config = fs::read_to_string(moved.join("replica.toml")).expect("it is there");
     assert!(config.contains("\"0.0.0.0:7100\"") && config.contains("r3.example.invalid:7100"), "{config}");
     let utf16 = format!("\u{feff}{config}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
-    fs::write(moved.join("replica.toml"), utf16).expect("it is ours");
+    fs::write(moved.join("replica.toml"), utf16).expect("the test has write access");
     for command in ["config check replica.toml", "root check root.json"] {
         at(&moved, &[], command);
     }
@@ -75,7 +77,8 @@ fn a_root_that_cannot_work_is_not_signed() {
     edit(&file, |_| sound.replace("expires = ", "expires = \"2020-12-31\" # "));
     let said = at(home, &[], propose);
     assert!(said.contains("warning: the replicas would refuse this root"), "{said}");
-    let fingerprint = said.rsplit(": ").next().expect("it is last").trim().replace(' ', "");
+    let fingerprint =
+        said.rsplit(": ").next().expect("the fingerprint is printed last").trim().replace(' ', "");
     let flags = format!("--after c/root.json --owner-key c/owners/owner-0.key --fingerprint {fingerprint}");
     fails(home, 4, &format!("cluster sign next.toml --root root-2.json {flags}"));
     assert!(!home.join("root-2.json").exists());

@@ -1,4 +1,5 @@
-//! Every command that reads a root or asks a cluster, and both verifiers, against a cluster in its third epoch.
+//! Runs both verifiers, and every command that reads a root or queries a cluster, against a cluster in its
+//! third epoch.
 
 use std::{fs, path::Path, process::Command};
 
@@ -12,21 +13,22 @@ use quorate_knowledge::evidence::VerifiedEvidence;
 use quorate_replica::Membership;
 use quorate_types::{Digest, Evidence, SecretKey, SignedStatement, TargetId, UnixMillis, WindowIndex};
 
-/// Each pinned root, with the others in some order.
+/// Arguments that pin each of the three roots in turn and pass the other two in varying order.
 const CHAINS: [&str; 3] = [
     "root.json --next-root root-2.json --next-root root-3.json",
     "root-2.json --next-root root-3.json --next-root root.json",
     "root-3.json --next-root root.json --next-root root-2.json",
 ];
 
-/// Writes the newest plan, a case and a piece of evidence of the present epoch.
+/// Saves the newest plan, a conduct case and a piece of evidence from the current epoch.
 fn save_documents(cluster: &Cluster, epoch: u64, before: Option<&Value>) -> Value {
     let home = cluster.folder.path();
     let plan =
         cluster.eventually("a new plan", || cluster.newest_plan(0).filter(|plan| Some(plan) != before));
     fs::write(home.join(format!("plan-{epoch}.json")), plan.to_string()).expect("the directory is writable");
     asking(&cluster.http, home, &[], &format!("replica show r2 --out case-{epoch}.json --root root.json"));
-    let member = Membership::read(&journal::config(&cluster.layout.replica_config(0))).expect("it runs");
+    let member = Membership::read(&journal::config(&cluster.layout.replica_config(0)))
+        .expect("the replica is running");
     let report = |missed| {
         let (window, signed_at, body) = (WindowIndex::new(7), UnixMillis::ZERO, Digest::ZERO);
         let header = ReportHeader { replica: member.me, window, selection: None, missed, signed_at, body };
@@ -62,7 +64,8 @@ fn forge_second_root(cluster: &Cluster) {
         VerifiedRoot::pinned(&fs::read(file("root-2.json")).expect("it is there")).expect("it is signed");
     let (mut root, key) = (genuine.root().clone(), SecretKey::from_seed(&[9; 32]));
     (root.owners[0].ed25519, root.owner_threshold) = (Digest::from_bytes(key.public().to_bytes()), 1);
-    fs::write(file("forged.json"), seal(ROOT_TYPE, root.to_bytes(), &[key])).expect("the directory is ours");
+    fs::write(file("forged.json"), seal(ROOT_TYPE, root.to_bytes(), &[key]))
+        .expect("the directory is writable");
 }
 
 fn an_agent_follows_from_the_first_root(cluster: &Cluster) {
@@ -76,14 +79,16 @@ fn an_agent_follows_from_the_first_root(cluster: &Cluster) {
     agent.current_dir(home).args(format!("-o jsonl agent run {flags} --key").split(' '));
     agent.arg(cluster.layout.agent_key(&TargetId::new(TARGET).expect("it is a name")));
     let events = home.join("agent.jsonl");
-    let mut agent =
-        agent.stdout(fs::File::create(&events).expect("the directory is ours")).spawn().expect("it starts");
+    let mut agent = agent
+        .stdout(fs::File::create(&events).expect("the directory is writable"))
+        .spawn()
+        .expect("it starts");
     let is_third = |line: &str| line.contains("\"next_epoch\"") && line.contains("\"epoch\":3");
     let has_followed = poll(|| {
         let has_followed = fs::read_to_string(&events).ok()?.lines().any(is_third);
         (has_followed || agent.try_wait().ok()?.is_some()).then_some(has_followed)
     });
-    agent.kill().and_then(|()| agent.wait()).expect("it is a child");
+    agent.kill().and_then(|()| agent.wait()).expect("the child process can be awaited");
     assert_eq!(has_followed, Some(true));
 }
 
@@ -139,7 +144,8 @@ fn every_command_works(cluster: &Cluster) {
         run(&format!("replica set --sensitivity high {key} --root {root}"));
     }
     let status: Value =
-        serde_json::from_slice(&http::get(cluster.http[0], "/v1/status").expect("it runs")).expect("JSON");
+        serde_json::from_slice(&http::get(cluster.http[0], "/v1/status").expect("the replica is running"))
+            .expect("JSON");
     let seq = status["targets"].as_array().into_iter().flatten().filter_map(|it| it["seq"].as_u64()).max();
     for command in ["plan explain", "plan replay", "plan evidence --write bundle.json"] {
         run(&format!("{command} {}", seq.expect("there are plans")));
@@ -148,8 +154,8 @@ fn every_command_works(cluster: &Cluster) {
         home.join("changed.toml"),
         run("policy show").replacen("plans_per_hour = ", "plans_per_hour = 1", 1),
     )
-    .expect("the directory is ours");
-    fs::create_dir(home.join("joined")).expect("the directory is ours");
+    .expect("the directory is writable");
+    fs::create_dir(home.join("joined")).expect("the directory is writable");
     fs::copy(cluster.layout.replica(0).join("replica.key"), home.join("joined/replica.key"))
         .expect("it is there");
     let genesis = cluster.layout.genesis();

@@ -1,7 +1,5 @@
-//! The adversaries' program, `quorate-byzantine`, built by the test that needs it with the cargo that built the test, so
-//! that `cargo test` alone is enough on a clean clone.
-//!
-//! Invariant: it is built from the same sources as the replicas.
+//! Builds `quorate-byzantine`, the binary for Byzantine replicas. It is built on demand with the same cargo
+//! that built the test, so `cargo test` works on a clean clone.
 
 use std::{
     env,
@@ -9,11 +7,11 @@ use std::{
     process::Command,
 };
 
-/// Builds it; where it lies.
+/// Builds the binary and returns its path.
 pub(crate) fn program() -> PathBuf {
     let replica = Path::new(env!("CARGO_BIN_EXE_quorate"));
-    let profile = replica.parent().expect("a binary lies in a folder");
-    let target = profile.parent().expect("a profile's folder lies in the target folder");
+    let profile = replica.parent().expect("the binary has a parent directory");
+    let target = profile.parent().expect("the profile directory is inside the target directory");
     let mut cargo = Command::new(env!("CARGO"));
     cargo
         // Selecting the root package too gives the dependencies the features of a plain `cargo build`, so both share their artifacts.
@@ -21,7 +19,8 @@ pub(crate) fn program() -> PathBuf {
         .args(["--bin", "quorate-byzantine", "--target-dir"])
         .arg(target)
         .current_dir(env!("CARGO_MANIFEST_DIR"));
-    // What cargo tells this test of its package, build scripts take for a change: half of the tree would be built anew.
+    // Remove the package variables that cargo sets for this test. Build scripts would treat them as a change
+    // and rebuild half of the dependency tree.
     let is_of_this_package = |name: &str| {
         name == "OUT_DIR" || name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")
     };

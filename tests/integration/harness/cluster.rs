@@ -1,7 +1,7 @@
-//! A cluster of four replicas under `quorate dev`, in a folder of its own and on ports of its own.
+//! A cluster of four replicas run by `quorate dev`, with a dedicated directory and ports.
 //!
-//! At most three run at once: more would only compete for the CPU. Invariant: when a
-//! [`Cluster`] is dropped, all its processes have ended.
+//! At most three clusters run at once, because more would only compete for CPU. Invariant: after a
+//! [`Cluster`] is dropped, all its processes have exited.
 
 use std::{
     fs::{self, File, Permissions},
@@ -29,54 +29,56 @@ use quorate_config::founding::Layout;
 use quorate_runtime::{clock::wall_clock, lifecycle::END_WITH_PARENT};
 use quorate_types::Digest;
 
-/// How many replicas a cluster has; it bears one fault.
+/// The default number of replicas, which tolerates one fault.
 pub(crate) const REPLICAS: usize = 4;
 
 /// The pool that the example policy watches and acts on.
 pub(crate) const TARGET: &str = "airflow/extract_pool";
 
-/// The name of its agent's process.
+/// The process name of the agent for [`TARGET`].
 pub(crate) const AGENT: &str = "agent-airflow_extract_pool";
 
-/// A wait of ten seconds becomes half a second; shorter windows would measure the machine.
+/// The time speed-up, which turns ten seconds into half a second. With shorter windows, results would depend
+/// on machine speed.
 const SPEED: &str = "20";
 
-/// How many more clusters may start.
+/// The number of additional clusters that may start.
 static FREE_TURNS: Mutex<usize> = Mutex::new(3);
 static TURN_RELEASED: Condvar = Condvar::new();
 
-/// Where to look for ports: below those that the system gives to clients.
+/// The range in which to search for free ports. It is below the system's ephemeral port range.
 const PORTS: std::ops::Range<u16> = 12_000..32_000;
 
-/// What a cluster is started with beside the usual.
+/// Non-default settings for starting a cluster.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Options {
-    /// How many replicas instead of [`REPLICAS`].
+    /// The number of replicas. Defaults to [`REPLICAS`].
     pub(crate) replicas: Option<usize>,
-    /// The example policy with these texts replaced.
+    /// Text replacements to apply to the example policy, as `(from, to)` pairs.
     pub(crate) policy: Vec<(&'static str, &'static str)>,
-    /// Where all processes post traces.
+    /// The URL to which all processes post traces.
     pub(crate) otlp_traces: Option<String>,
-    /// How many times faster than usual time goes, instead of [`SPEED`].
+    /// The time speed-up factor. Defaults to [`SPEED`].
     pub(crate) speed: Option<&'static str>,
     /// Whether the test starts the target's agent itself.
     pub(crate) no_agents: bool,
-    /// More flags.
+    /// Additional flags for `quorate dev`.
     pub(crate) more: Vec<String>,
 }
 
-/// The command `quorate` of this build.
+/// Returns a command that runs this build's `quorate` binary.
 pub(crate) fn quorate() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
     command.stdin(Stdio::null());
     command
 }
 
-/// A folder in which a private Postgres may live: its server runs as another user when tests run as root.
+/// Creates a temporary directory that a private Postgres can access. The server runs as another user when
+/// tests run as root.
 pub(crate) fn folder() -> TempDir {
     let folder = tempfile::Builder::new().prefix("quorate-faults-").tempdir_in("/var/tmp");
-    let folder = folder.expect("a folder in /var/tmp can be made");
-    fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).expect("it is ours");
+    let folder = folder.expect("a directory can be created in /var/tmp");
+    fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).expect("the test has write access");
     folder
 }
 
@@ -98,10 +100,11 @@ impl Drop for Turn {
     }
 }
 
-/// The first of so many ports in a row that nobody listens on.
+/// Finds `count` consecutive free ports and returns the first.
 pub(crate) fn free_ports(count: u16) -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
-    // Once for all tests of a program: by a clock that each reads anew, two of them could come to the same ports.
+    // Pick the starting point once per test binary. If each test read the clock, two tests could get the same
+    // ports.
     static BEGIN: OnceLock<u16> = OnceLock::new();
     let begin = *BEGIN.get_or_init(|| {
         let spread = (u64::from(std::process::id()) * 64 + wall_clock().as_millis()) % 16_000;
@@ -118,7 +121,7 @@ pub(crate) fn free_ports(count: u16) -> u16 {
     panic!("no {count} free ports in a row");
 }
 
-/// Flags with free ports: two for each replica, and one for the relay.
+/// Returns flags that select free ports: two for each replica and one for the relay.
 pub(crate) fn port_flags(replicas: usize) -> [String; 4] {
     let count = u16::try_from(2 * replicas + 1).expect("clusters are small");
     let base_port = free_ports(count);
@@ -126,20 +129,20 @@ pub(crate) fn port_flags(replicas: usize) -> [String; 4] {
     ["--base-port".to_owned(), base_port.to_string(), "--otlp-port".to_owned(), otlp_port.to_string()]
 }
 
-/// A running cluster.
+/// A cluster running under `quorate dev`.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     folder: Option<TempDir>,
     replicas: usize,
     dev: Child,
     ready: Value,
-    /// What stands in the places of replicas that were killed.
+    /// The processes that replace killed replicas, each with its replica index.
     successors: Vec<(usize, Child)>,
     _turn: Turn,
 }
 
 impl Cluster {
-    /// Founds a cluster and waits until all of it runs.
+    /// Creates a cluster and waits until all its processes are running.
     pub(crate) fn start(options: &Options) -> Self {
         let (turn, folder) = (turn(), folder());
         let replicas = options.replicas.unwrap_or(REPLICAS);
@@ -160,63 +163,64 @@ impl Cluster {
         Self::start_in(turn, folder, replicas, &arguments)
     }
 
-    /// Starts the cluster of a folder, or founds it there, and waits until all of it runs.
+    /// Starts the cluster in a directory, creating it if needed, and waits until all its processes are
+    /// running.
     pub(crate) fn start_in(turn: Turn, folder: TempDir, replicas: usize, arguments: &[String]) -> Self {
         let (dev, ready) = start_dev(folder.path(), arguments);
         Self { folder: Some(folder), replicas, dev, ready, successors: Vec::new(), _turn: turn }
     }
 
-    /// Ends the cluster in order.
+    /// Shuts the cluster down gracefully.
     pub(crate) fn end(&mut self) {
         processes::signal(self.dev(), Signal::INT);
         assert_eq!(self.ended().code(), Some(0), "{}", self.text("dev.err"));
     }
 
-    /// The text of a file in the cluster's folder.
+    /// Reads a file in the cluster's directory.
     pub(crate) fn text(&self, name: &str) -> String {
         fs::read_to_string(self.folder().join(name)).unwrap_or_default()
     }
 
-    /// Starts the cluster's `quorate dev` again after it ended.
+    /// Restarts the cluster's `quorate dev` after it has exited.
     pub(crate) fn resume(&mut self) {
         self.resume_with(&[]);
     }
 
-    /// The same with flags.
+    /// Restarts the cluster's `quorate dev` with additional flags.
     pub(crate) fn resume_with(&mut self, arguments: &[String]) {
         let (dev, ready) = start_dev(self.folder(), arguments);
         (self.dev, self.ready) = (dev, ready);
     }
 
-    /// Where everything of the cluster lies.
+    /// Returns the cluster's data directory.
     pub(crate) fn folder(&self) -> &Path {
         self.folder.as_ref().expect("it is there until the cluster is dropped").path()
     }
 
-    /// A replica's configuration.
+    /// Returns the path of a replica's configuration file.
     pub(crate) fn replica_file(&self, place: usize) -> PathBuf {
         Layout::of(self.folder().to_owned()).replica_config(place)
     }
 
-    /// The process of `quorate dev`.
+    /// Returns the PID of `quorate dev`.
     pub(crate) fn dev(&self) -> u32 {
         self.dev.id()
     }
 
-    /// Every process that the cluster told of, and the one that told.
+    /// Returns the PIDs of `quorate dev` and of every process listed in its ready file.
     pub(crate) fn processes(&self) -> Vec<u32> {
-        let told = self.ready["processes"].as_object().expect("it names processes by name");
+        let told = self.ready["processes"].as_object().expect("the ready file lists processes by name");
         let told = told.values().filter_map(|pid| u32::try_from(pid.as_u64()?).ok());
         told.chain([self.dev.id()]).collect()
     }
 
-    /// Waits for `quorate dev` to end.
+    /// Waits for `quorate dev` to exit.
     pub(crate) fn ended(&mut self) -> ExitStatus {
-        let status = poll(|| self.dev.try_wait().expect("it is a child"));
+        let status = poll(|| self.dev.try_wait().expect("the child process can be awaited"));
         self.require(status, "`quorate dev` to end")
     }
 
-    /// Waits until the condition gives something.
+    /// Polls `look` until it returns a value. Panics on timeout.
     pub(crate) fn eventually<T>(&self, what: &str, look: impl FnMut() -> Option<T>) -> T {
         self.require(poll(look), what)
     }
@@ -226,14 +230,14 @@ impl Cluster {
             let events = fs::read_to_string(self.folder().join("events.jsonl")).unwrap_or_default();
             let newest: Vec<&str> = events.lines().rev().take(12).collect();
             panic!(
-                "waited in vain for {what}; see {}; newest events:\n{}",
+                "timed out waiting for {what}; see {}; newest events:\n{}",
                 self.folder().display(),
                 newest.join("\n")
             )
         })
     }
 
-    /// Kills a replica as a failing machine would: without a warning, between any two instructions.
+    /// Kills replicas with SIGKILL to simulate a machine crash.
     pub(crate) fn kill(&mut self, places: &[usize]) {
         let pids: Vec<u32> = places.iter().map(|place| self.replica_process(*place)).collect();
         for pid in &pids {
@@ -242,7 +246,7 @@ impl Cluster {
         self.successors.retain_mut(|(place, child)| {
             let killed = places.contains(place);
             if killed {
-                child.wait().expect("it is a child");
+                child.wait().expect("the child process can be awaited");
             }
             !killed
         });
@@ -251,7 +255,7 @@ impl Cluster {
         });
     }
 
-    /// The process of a replica.
+    /// Returns the PID of a replica.
     pub(crate) fn replica_process(&self, place: usize) -> u32 {
         let successor = self.successors.iter().find(|(other, _)| *other == place);
         successor.map_or_else(
@@ -269,51 +273,56 @@ impl Cluster {
         self.eventually("a restarted replica to answer", || self.status(place));
     }
 
-    /// The same, without waiting for it.
+    /// Restarts a killed replica without waiting for it to respond.
     pub(crate) fn start_again(&mut self, place: usize) {
         let mut command = quorate();
         command.args(["-o", "jsonl", "run", "--config"]).arg(self.replica_file(place));
         self.put_in_place(place, command);
     }
 
-    /// Starts a program in the place of a killed replica.
+    /// Starts `command` as the replacement for a killed replica.
     pub(crate) fn put_in_place(&mut self, place: usize, mut command: Command) {
         let log = |kind: &str| {
             let path = self.folder().join(format!("successor-r{place}.{kind}"));
-            File::options().create(true).append(true).open(path).expect("the folder is ours")
+            File::options().create(true).append(true).open(path).expect("the directory is writable")
         };
         command.env(END_WITH_PARENT, "1").stdin(Stdio::piped()).stdout(log("jsonl")).stderr(log("log"));
         let child = command.spawn().expect("the program starts");
         self.successors.push((place, child));
     }
 
-    /// Waits until what was put into a place has ended by itself.
+    /// Waits for a replica's replacement process to exit by itself.
     pub(crate) fn successor_ended(&mut self, place: usize) -> ExitStatus {
-        let at = self.successors.iter().position(|(other, _)| *other == place).expect("it was put there");
+        let at = self
+            .successors
+            .iter()
+            .position(|(other, _)| *other == place)
+            .expect("the replica has a replacement process");
         let (_, mut child) = self.successors.remove(at);
-        let status = poll(|| child.try_wait().expect("it is a child"));
-        self.require(status, "a successor to end")
+        let status = poll(|| child.try_wait().expect("the child process can be awaited"));
+        self.require(status, "a replacement process to exit")
     }
 
-    /// Ends all replicas in order, so that their journals can be read.
+    /// Stops all replicas gracefully, so that their journals can be read.
     pub(crate) fn end_replicas(&mut self) {
         let pids: Vec<u32> = (0..self.replicas).map(|place| self.replica_process(place)).collect();
         for pid in &pids {
             processes::signal(*pid, Signal::TERM);
         }
         for (_, mut child) in self.successors.drain(..) {
-            child.wait().expect("it is a child");
+            child.wait().expect("the child process can be awaited");
         }
         self.eventually("replicas to end", || pids.iter().all(|pid| !processes::runs(*pid)).then_some(()));
     }
 
-    /// Where a replica's API and door listen: its second port.
+    /// Returns the address of a replica's API and ingest endpoint, which is its second port.
     pub(crate) fn http(&self, place: usize) -> SocketAddr {
         let named = self.ready["replicas"][place].as_str().and_then(|url| url.strip_prefix("http://"));
         named.and_then(|address| address.parse().ok()).expect("each replica has an address")
     }
 
-    /// A command that asks all replicas and writes JSON. With an operator's place it signs with that one's key.
+    /// Returns a command that queries all replicas and prints JSON. If an operator index is given, the
+    /// command signs with that operator's key.
     pub(crate) fn command(&self, operator: Option<usize>, words: &[&str]) -> Command {
         let (layout, mut command) = (Layout::of(self.folder().to_owned()), quorate());
         command.current_dir(self.folder()).args(["-o", "jsonl"]).args(words).arg("--root").arg(layout.root());
@@ -326,24 +335,24 @@ impl Cluster {
         command
     }
 
-    /// Starts telemetry to all doors.
+    /// Starts a mock engine that posts telemetry to all replicas.
     pub(crate) fn engine(&self) -> telemetry::Engine {
         telemetry::Engine::start((0..self.replicas).map(|place| self.http(place)).collect())
     }
 
-    /// What a replica says of itself; `None` when it does not answer.
+    /// Returns a replica's status, or `None` if it does not respond.
     pub(crate) fn status(&self, place: usize) -> Option<StatusSnapshot> {
         serde_json::from_slice(&http::get(self.http(place), "/v1/status")?).ok()
     }
 
-    /// Whether a replica's door answers a sample of now with success.
+    /// Returns whether a replica's ingest endpoint accepts a sample with the current time.
     pub(crate) fn takes_telemetry(&self, place: usize) -> bool {
         let sample = serde_json::json!({"name": "probe", "at_ms": wall_clock(), "value": 1, "kind": "gauge"});
         let body = serde_json::json!({"source": "probe", "samples": [sample]}).to_string();
         http::post_json(self.http(place), "/v1/samples", body.as_bytes()).is_some()
     }
 
-    /// Digests of the target's logged plans as a replica serves them, with their sequence numbers.
+    /// Returns the sequence numbers and digests of the target's logged plans, as served by a replica.
     pub(crate) fn plans(&self, place: usize) -> Option<Vec<(u64, Digest)>> {
         let body = http::get(self.http(place), &format!("/v1/plans?target={TARGET}"))?;
         let answer: Value = serde_json::from_slice(&body).ok()?;
@@ -358,7 +367,7 @@ impl Cluster {
             .collect()
     }
 
-    /// All events of a kind that a process told to `quorate dev`, oldest first.
+    /// Returns all events of type `event` that a process sent to `quorate dev`, oldest first.
     pub(crate) fn events(&self, process: &str, event: &str) -> Vec<Value> {
         let text = fs::read_to_string(self.folder().join("events.jsonl")).unwrap_or_default();
         // The last line may be half written.
@@ -366,7 +375,7 @@ impl Cluster {
         all.filter(|line| line["process"] == process && line["event"] == event).collect()
     }
 
-    /// The first event of a kind from a process that the condition holds for.
+    /// Waits for a process's first event of type `event` that matches the predicate.
     pub(crate) fn told(&self, process: &str, event: &str, is_it: impl Fn(&Value) -> bool) -> Value {
         self.eventually(&format!("{event} of {process}"), || {
             self.events(process, event).into_iter().find(|told| is_it(told))
@@ -378,7 +387,7 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         drop(self.dev.stdin.take());
         for (_, child) in &mut self.successors {
-            // It may have ended by itself; then there is nothing left to end.
+            // Ignore errors: the process may have exited already.
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -392,31 +401,31 @@ impl Drop for Cluster {
         if std::thread::panicking()
             && let Some(folder) = self.folder.take()
         {
-            // Whoever looks into the failure finds logs, journals and events there.
+            // Keep the logs, journals and events for debugging the failure.
             let _kept = folder.keep();
         }
     }
 }
 
-/// Writes the example policy with texts replaced; its path.
+/// Writes the example policy with the given replacements and returns its path.
 fn policy(folder: &Path, changes: &[(&str, &str)]) -> String {
     let example = include_str!("../../../examples/policies/airflow.toml");
     let text = changes.iter().fold(example.to_owned(), |text, (from, to)| {
-        assert!(text.contains(from), "the example policy says {from:?}");
+        assert!(text.contains(from), "the example policy must contain {from:?}");
         text.replace(from, to)
     });
     let path = folder.join("policy.toml");
-    fs::write(&path, text).expect("the folder is ours");
+    fs::write(&path, text).expect("the directory is writable");
     path.display().to_string()
 }
 
 /// Starts `quorate dev` and waits for its ready file.
 fn start_dev(folder: &Path, arguments: &[String]) -> (Child, Value) {
     let ready_file = folder.join(READY);
-    // One from an earlier start would be taken for the new one's.
+    // Remove any ready file left by an earlier start, which would be mistaken for the new one.
     let _ = fs::remove_file(&ready_file);
     let mut dev = spawn_dev(folder, arguments);
-    let ready = poll(|| match dev.try_wait().expect("it is a child") {
+    let ready = poll(|| match dev.try_wait().expect("the child process can be awaited") {
         Some(status) => Some(Err(status)),
         None => fs::read(&ready_file).ok().map(Ok),
     });
@@ -425,17 +434,20 @@ fn start_dev(folder: &Path, arguments: &[String]) -> (Child, Value) {
         Some(Err(_)) | None => {
             drop(dev.stdin.take());
             let _ = dev.wait();
-            panic!("no cluster: {}", fs::read_to_string(folder.join("dev.err")).unwrap_or_default())
+            panic!(
+                "the cluster failed to start: {}",
+                fs::read_to_string(folder.join("dev.err")).unwrap_or_default()
+            )
         }
     }
 }
 
-/// The file in a cluster's folder that appears once all of it runs.
+/// The file that appears in a cluster's directory once all its processes are running.
 pub(crate) const READY: &str = "ready.json";
 
 /// Starts `quorate dev` without waiting for anything.
 pub(crate) fn spawn_dev(folder: &Path, arguments: &[String]) -> Child {
-    let log = |name: &str| File::create(folder.join(name)).expect("the folder is ours");
+    let log = |name: &str| File::create(folder.join(name)).expect("the directory is writable");
     quorate()
         .args(["dev", "--data-dir"])
         .arg(folder)

@@ -1,7 +1,8 @@
-//! A Postgres of one replica's own, to be stopped, killed, paused, filled, saved and put back.
+//! A dedicated Postgres server for one replica. Tests can stop, kill, pause, back up and restore it, and fill
+//! its disk.
 //!
-//! It knows nothing of replicas. Invariant: what it kills or pauses are the processes of its own server, found from
-//! its own `postmaster.pid`, and what it mounts it unmounts.
+//! It does not depend on replica code. Invariants: it only kills or pauses processes of its own server, found
+//! through `postmaster.pid`, and it unmounts everything that it mounts.
 
 use std::{
     fs,
@@ -16,10 +17,10 @@ use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Row as _, postgres::PgR
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-/// A room of this size holds an empty database and some MB more.
+/// The mount option for a tmpfs that fits an empty database plus a few MB.
 const SMALL_ROOM: &str = "size=40m";
 
-/// A server over a folder of its own. Its URLs stay the same however often it is started.
+/// A Postgres server in a dedicated directory. Its URLs stay the same across restarts.
 pub(crate) struct Database {
     runtime: Runtime,
     running: Option<PrivatePostgres>,
@@ -29,7 +30,7 @@ pub(crate) struct Database {
 }
 
 impl Database {
-    /// A new server in the folder for tests.
+    /// Starts a new server in the given temporary directory.
     pub(crate) fn start(folder: TempDir) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let mut database = Self {
@@ -43,7 +44,7 @@ impl Database {
         database
     }
 
-    /// The URL of one of its databases.
+    /// Returns the URL of the database `name`.
     pub(crate) fn url(&self, name: &str) -> String {
         self.urls.replace("NAME", name)
     }
@@ -56,40 +57,41 @@ impl Database {
         self.running = Some(server);
     }
 
-    /// Stops the server in order.
+    /// Stops the server gracefully.
     pub(crate) fn stop(&mut self) {
         if let Some(server) = self.running.take() {
-            self.runtime.block_on(server.stop()).expect("the server ends");
+            self.runtime.block_on(server.stop()).expect("the server stops");
         }
     }
 
-    /// Ends all of the server's processes as a failing machine would.
+    /// Kills all server processes with SIGKILL to simulate a machine crash.
     pub(crate) fn kill(&mut self) {
         self.signal(Signal::KILL);
         self.stop();
     }
 
-    /// Stops all of the server's processes where they are: they neither answer nor close anything.
+    /// Freezes all server processes with SIGSTOP. They neither respond nor close connections.
     pub(crate) fn pause(&self) {
         self.signal(Signal::STOP);
     }
 
-    /// Lets them go on.
+    /// Resumes the paused server processes.
     pub(crate) fn go_on(&self) {
         self.signal(Signal::CONT);
     }
 
     fn signal(&self, signal: Signal) {
         let text = fs::read_to_string(self.cluster().join("postmaster.pid")).expect("the server runs");
-        let postmaster: i32 = text.lines().next().and_then(|line| line.parse().ok()).expect("its process");
-        // The server's own process first, so that it starts no other in the meantime.
+        let postmaster: i32 =
+            text.lines().next().and_then(|line| line.parse().ok()).expect("postmaster.pid starts with a PID");
+        // Signal the postmaster first, so that it cannot fork new processes in the meantime.
         for pid in [postmaster].into_iter().chain(children(postmaster)).filter_map(Pid::from_raw) {
-            // A session may have ended by itself.
+            // Ignore errors: a session may have exited already.
             let _ = kill_process(pid, signal);
         }
     }
 
-    /// Copies the stopped server's data to a backup, or back.
+    /// Stops the server, copies its data to or from the backup, and restarts it.
     pub(crate) fn copy(&mut self, way: Way) {
         self.stop();
         let (data, backup) = (self.cluster(), self.folder.path().join("backup"));
@@ -98,7 +100,7 @@ impl Database {
             Way::Restore => (backup, data),
         };
         if to.exists() {
-            fs::remove_dir_all(&to).expect("the folder is ours");
+            fs::remove_dir_all(&to).expect("the directory is writable");
         }
         let copied = Command::new("cp").arg("-a").args([&from, &to]).status().expect("cp starts");
         assert!(copied.success());
@@ -109,17 +111,19 @@ impl Database {
         self.folder.path().join("server/cluster")
     }
 
-    /// Creates a database with nothing in it; one of that name is dropped first, whoever uses it.
+    /// Creates an empty database. Any existing database with that name is dropped first, even if it is in
+    /// use.
     pub(crate) fn create(&self, name: &str) -> String {
         self.execute("postgres", &format!("DROP DATABASE IF EXISTS {name} WITH (FORCE)"));
         self.execute("postgres", &format!("CREATE DATABASE {name} TEMPLATE template0 ENCODING 'UTF8'"));
         self.url(name)
     }
 
-    /// Creates a database on a small file system of its own; `None` where this process may not mount one.
+    /// Creates a database on a small, dedicated tmpfs. Returns `None` if this process is not allowed to mount
+    /// one.
     pub(crate) fn create_in_small_room(&mut self, name: &str) -> Option<String> {
         let room = self.folder.path().join("room");
-        fs::create_dir(&room).expect("the folder is ours");
+        fs::create_dir(&room).expect("the directory is writable");
         let options = ["-t", "tmpfs", "-o", SMALL_ROOM, "tmpfs"];
         let mounted = Command::new("mount").args(options).arg(&room).output();
         if !mounted.is_ok_and(|output| output.status.success()) {
@@ -127,7 +131,7 @@ impl Database {
         }
         self.room = Some(room.clone());
         let space = room.join("space");
-        fs::create_dir(&space).expect("the room is ours");
+        fs::create_dir(&space).expect("the tmpfs is writable");
         let chown = Command::new("chown").arg("--reference").args([&self.cluster(), &space]).status();
         assert!(chown.is_ok_and(|status| status.success()));
         let location = space.display();
@@ -137,23 +141,23 @@ impl Database {
         Some(self.url(name))
     }
 
-    /// Leaves no byte free in the small room.
+    /// Fills the small tmpfs completely.
     pub(crate) fn fill_room(&self) {
-        let mut file = fs::File::create(self.ballast()).expect("there is room for a name");
+        let mut file = fs::File::create(self.ballast()).expect("the ballast file can be created");
         let piece = [0x55; 4096];
         while file.write_all(&piece).is_ok() {}
     }
 
-    /// Makes room again.
+    /// Frees the space that was used to fill the tmpfs.
     pub(crate) fn empty_room(&self) {
-        fs::remove_file(self.ballast()).expect("the room was filled");
+        fs::remove_file(self.ballast()).expect("the tmpfs was filled");
     }
 
     fn ballast(&self) -> PathBuf {
         self.room.as_ref().expect("it was mounted").join("ballast")
     }
 
-    /// Runs statements.
+    /// Executes SQL statements in the database `name`.
     pub(crate) fn execute(&self, name: &str, statements: &str) {
         let statements = AssertSqlSafe(statements.to_owned());
         self.runtime.block_on(async {
@@ -162,7 +166,7 @@ impl Database {
         });
     }
 
-    /// The first column of a query's rows as text.
+    /// Runs a query and returns the first column of each row as text.
     pub(crate) fn column(&self, name: &str, query: &str) -> Vec<String> {
         let query = AssertSqlSafe(query.to_owned());
         self.runtime.block_on(async {
@@ -173,7 +177,7 @@ impl Database {
         })
     }
 
-    /// Locks a table against all others for as long as the answer lives.
+    /// Locks a table exclusively until the returned connection is closed.
     pub(crate) fn lock(&self, name: &str, table: &str) -> PgConnection {
         let statement = AssertSqlSafe(format!("BEGIN; LOCK TABLE {table} IN ACCESS EXCLUSIVE MODE"));
         self.runtime.block_on(async {
@@ -183,13 +187,13 @@ impl Database {
         })
     }
 
-    /// Ends the session, and with it its lock.
+    /// Closes the session, which releases its lock.
     pub(crate) fn unlock(&self, session: PgConnection) {
         self.runtime.block_on(session.close()).expect("the server answers");
     }
 }
 
-/// In which direction data is copied.
+/// The direction of a copy between the data directory and the backup.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Way {
     Save,
@@ -199,7 +203,7 @@ pub(crate) enum Way {
 impl Drop for Database {
     fn drop(&mut self) {
         if let Some(server) = self.running.take() {
-            // Processes that stand still do not end.
+            // Resume the processes first, because paused processes cannot exit.
             self.signal(Signal::CONT);
             let _ = self.runtime.block_on(server.stop());
         }
@@ -217,7 +221,8 @@ fn children(parent: i32) -> Vec<i32> {
 
 fn parent_of(pid: i32) -> Option<i32> {
     let stat = fs::read_to_string(Path::new("/proc").join(pid.to_string()).join("stat")).ok()?;
-    // The name stands in parentheses and may hold any character; after it come the state and the parent.
+    // The process name is in parentheses and may contain any character. The state and the parent PID follow
+    // it.
     let (_, rest) = stat.rsplit_once(") ")?;
     rest.split(' ').nth(1)?.parse().ok()
 }

@@ -1,7 +1,7 @@
-//! Documents of a small cluster for tests that see only what a user of the library sees: four replicas, four
-//! owners, one operator and one agent, whose keys are made from fixed seeds.
+//! Documents of a small cluster, for tests that use only the library's public API. The cluster has four
+//! replicas, four owners, one operator and one agent, with keys derived from fixed seeds.
 //!
-//! Invariant: everything here is the same in every run, so that its bytes can be committed as vectors.
+//! Invariant: everything here is deterministic, so its bytes can be committed as test vectors.
 
 use quorate_documents::{
     head::{HEAD_TYPE, Head, HeadEntry, Mode},
@@ -45,7 +45,7 @@ pub(crate) fn target() -> TargetId {
     TargetId::new(TARGET).expect("a valid name")
 }
 
-/// An envelope's JSON with these signatures.
+/// Returns a JSON envelope for `body`, signed with the given keys.
 pub(crate) fn seal(document_type: &str, body: Vec<u8>, signers: &[SecretKey]) -> Vec<u8> {
     let bytes = pae(document_type, &body);
     let signatures = signers.iter().map(|key| (key.public().id(), key.sign(&bytes))).collect();
@@ -93,19 +93,19 @@ pub(crate) fn sealed_root(root: &Root) -> Vec<u8> {
 }
 
 pub(crate) fn verified_root() -> VerifiedRoot {
-    VerifiedRoot::first(&sealed_root(&root())).expect("it is well made")
+    VerifiedRoot::first(&sealed_root(&root())).expect("the root is valid")
 }
 
 pub(crate) fn committee() -> Committee {
     verified_root().committee().clone()
 }
 
-/// The cluster that a root founds.
+/// Returns the ID of the cluster whose first root is `root`.
 pub(crate) fn cluster_of(root: &Root) -> Digest {
     Digest::of(&root.to_bytes())
 }
 
-/// Plan 37: from 3 slots to 6.
+/// Returns plan 37, which resizes the pool from 3 to 6 slots.
 pub(crate) fn plan() -> Plan {
     Plan {
         v: 1,
@@ -140,7 +140,7 @@ pub(crate) fn sealed_plan(plan: &Plan) -> Vec<u8> {
     seal(PLAN_TYPE, plan.to_bytes(), &replica_keys()[..3])
 }
 
-/// A head of shard 0 that names this plan as the newest.
+/// Returns a head of shard 0 that lists `plan` as the newest plan.
 pub(crate) fn head_of(number: u64, mode: Mode, plan: &Plan) -> Head {
     Head {
         v: 1,
@@ -166,7 +166,7 @@ pub(crate) fn sealed_head(head: &Head) -> Vec<u8> {
     seal(HEAD_TYPE, head.to_bytes(), &replica_keys()[1..])
 }
 
-/// The agent's account of [`plan`].
+/// Returns the agent's receipt for [`plan`].
 pub(crate) fn receipt() -> Receipt {
     Receipt {
         v: 1,
@@ -188,7 +188,7 @@ pub(crate) fn sealed_receipt(receipt: &Receipt) -> Vec<u8> {
     seal(RECEIPT_TYPE, receipt.to_bytes(), &[agent_key()])
 }
 
-/// The operator's first request: to hold every target it may.
+/// Returns the operator's first request, which puts the fixture's target on hold.
 pub(crate) fn request() -> OperatorRequest {
     OperatorRequest {
         v: 1,

@@ -1,6 +1,8 @@
-//! A cluster whose replicas are founded and started one by one: by one party, or by several that follow docs/deploy.md.
+//! A cluster whose replicas are set up and started one by one, either by one party or by several parties that
+//! follow docs/deploy.md.
 //!
-//! Invariant: every wait is for a condition, none is for a time; and when a [`Cluster`] is dropped, all its processes have ended.
+//! Invariants: tests wait for conditions, never for a fixed time. After a [`Cluster`] is dropped, all its
+//! processes have exited.
 
 use std::{
     fs::{self, File, Permissions},
@@ -29,7 +31,7 @@ use quorate_types::{Height, SecretKey};
 
 pub(crate) const REPLICAS: usize = 4;
 
-/// Blocks between two checkpoints: a checkpoint every second or two.
+/// The number of blocks between checkpoints, which yields a checkpoint every one or two seconds.
 pub(crate) const INTERVAL: u64 = 8;
 
 /// A cluster whose replicas are started one by one.
@@ -42,12 +44,12 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Founds a cluster; each replica's database, where it has one, is the URL in its place.
+    /// Creates a cluster. `databases` holds each replica's optional database URL, by replica index.
     pub(crate) fn found(databases: &[Option<String>; REPLICAS]) -> Self {
         Self::found_by(Rules::NEWEST, databases)
     }
 
-    /// The same for a cluster that goes by these rules.
+    /// Creates a cluster that uses the given version of the rules.
     pub(crate) fn found_by(rules: Rules, databases: &[Option<String>; REPLICAS]) -> Self {
         let example = include_str!("../../../examples/policies/airflow.toml");
         let cycle = format!("[cycle]\nrules = {}\ncheckpoint_interval = {INTERVAL}\n", rules.number());
@@ -55,7 +57,7 @@ impl Cluster {
         Self::found_with(&(cycle + &example.replace("inactive =", condition)), "20", databases)
     }
 
-    /// The same for a cluster with this policy file, at this speed.
+    /// Creates a cluster with the given policy file and time speed-up.
     pub(crate) fn found_with(policies: &str, speed: &str, databases: &[Option<String>; REPLICAS]) -> Self {
         let (turn, folder) = (turn(), folder());
         let first = free_ports(2 * 4);
@@ -71,12 +73,12 @@ impl Cluster {
         let http = replicas.iter().map(|replica| replica.http).collect();
         let founding = Founding {
             folder: folder.path().join("cluster"),
-            policies: PolicyFile::parse("policy.toml", policies).expect("it is sound"),
-            speed: speed.parse().expect("it is a speed"),
+            policies: PolicyFile::parse("policy.toml", policies).expect("the policy file is valid"),
+            speed: speed.parse().expect("a valid speed"),
             replicas,
             now: wall_clock(),
         };
-        let (layout, ..) = found(&founding).expect("the folder is empty");
+        let (layout, ..) = found(&founding).expect("the directory is empty");
         let cluster =
             Self { folder, layout, http, running: (0..REPLICAS).map(|_| None).collect(), _turn: turn };
         for (place, url) in databases.iter().enumerate() {
@@ -87,7 +89,8 @@ impl Cluster {
         cluster
     }
 
-    /// Four parties found a cluster, each in its own folder. Only the draft and the root go from one to the next.
+    /// Creates a cluster as four parties, each in a separate directory. The parties exchange only the draft
+    /// and the root.
     pub(crate) fn found_by_parties() -> Self {
         let (turn, folder) = (turn(), folder());
         let layout = Layout::of(folder.path().join("cluster"));
@@ -96,7 +99,7 @@ impl Cluster {
         let homes: Vec<PathBuf> = (0..REPLICAS).map(|place| layout.replica(place)).collect();
         let ports = (first..).step_by(2);
         for ((place, home), port) in homes.iter().enumerate().zip(ports.clone()) {
-            fs::create_dir_all(home).expect("the folder is ours");
+            fs::create_dir_all(home).expect("the directory is writable");
             let [party, operator] = ["p", "o"].map(|name| format!("{name}{place}"));
             let own = [
                 ("acme", &*party),
@@ -105,12 +108,13 @@ impl Cluster {
             ];
             guide("1. Keys", &own).iter().for_each(|command| drop(at(home, &[&draft], command)));
         }
-        fs::write(homes[1].join("policy.toml"), quick_policies()).expect("the folder is ours");
+        fs::write(homes[1].join("policy.toml"), quick_policies()).expect("the directory is writable");
         for command in guide("2. Policies", &[("acme", "p1")]) {
             at(&homes[1], &[&draft], &command);
         }
         let said = at(&homes[0], &[&draft], "root show draft.toml");
-        let fingerprint = said.lines().last().and_then(|line| line.split_once(": ")).expect("it is told").1;
+        let fingerprint =
+            said.lines().last().and_then(|line| line.split_once(": ")).expect("the fingerprint is printed").1;
         for home in &homes[..3] {
             assert_eq!(at(home, &[&draft], "root show draft.toml"), said, "all parties see the same");
             for command in guide("3. Root", &[("FINGERPRINT", &fingerprint.replace(' ', ""))]) {
@@ -124,7 +128,10 @@ impl Cluster {
             at(home, &[&draft, &root], &format!("{} --http {address}", commands[0]));
             assert_eq!(commands[1], "run --config replica.toml");
             let config = fs::read_to_string(home.join("replica.toml")).expect("it was written");
-            assert!(!config.contains("../"), "it reads its own folder alone: {config}");
+            assert!(
+                !config.contains("../"),
+                "the configuration refers only to the replica's directory: {config}"
+            );
             http.push(address);
         }
         Self { folder, layout, http, running: (0..REPLICAS).map(|_| None).collect(), _turn: turn }
@@ -132,8 +139,8 @@ impl Cluster {
 
     pub(crate) fn write_database_url(&self, place: usize, url: &str) {
         let path = self.layout.replica(place).join("database.url");
-        fs::write(&path, url).expect("the folder is ours");
-        fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("it is ours");
+        fs::write(&path, url).expect("the directory is writable");
+        fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("the test has write access");
     }
 
     pub(crate) fn start(&mut self, place: usize) {
@@ -144,7 +151,7 @@ impl Cluster {
     pub(crate) fn start_without_waiting(&mut self, place: usize) {
         let log = |kind: &str| {
             let path = self.log(place, kind);
-            File::options().create(true).append(true).open(path).expect("the folder is ours")
+            File::options().create(true).append(true).open(path).expect("the directory is writable")
         };
         let child = quorate()
             .args(["-o", "jsonl", "run", "--config"])
@@ -158,16 +165,18 @@ impl Cluster {
         self.running[place] = Some(child);
     }
 
-    /// How a replica ended, once it has.
+    /// Returns a replica's exit status, or `None` if it has not exited.
     pub(crate) fn ended(&mut self, place: usize) -> Option<ExitStatus> {
-        self.running[place].as_mut().and_then(|child| child.try_wait().expect("it is a child"))
+        self.running[place]
+            .as_mut()
+            .and_then(|child| child.try_wait().expect("the child process can be awaited"))
     }
 
-    /// Ends a replica as a failing machine would.
+    /// Kills a replica with SIGKILL to simulate a machine crash.
     pub(crate) fn kill(&mut self, place: usize) {
-        let mut child = self.running[place].take().expect("it runs");
-        child.kill().expect("it is a child");
-        child.wait().expect("it is a child");
+        let mut child = self.running[place].take().expect("the replica is running");
+        child.kill().expect("the child process can be killed");
+        child.wait().expect("the child process can be awaited");
     }
 
     pub(crate) fn log(&self, place: usize, kind: &str) -> PathBuf {
@@ -178,14 +187,14 @@ impl Cluster {
         serde_json::from_slice(&http::get(self.http[place], "/v1/status")?).ok()
     }
 
-    /// What a replica told of a kind, over all its starts.
+    /// Returns a replica's events of the given kind, across all its restarts.
     pub(crate) fn events(&self, place: usize, kind: &str) -> Vec<Value> {
         let text = fs::read_to_string(self.log(place, "jsonl")).unwrap_or_default();
         let all = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
         all.filter(|event| event["event"] == kind).collect()
     }
 
-    /// The newest plan that a replica serves to agents, as it serves it.
+    /// Returns the envelope of the newest plan that a replica serves to agents.
     pub(crate) fn newest_plan(&self, place: usize) -> Option<Value> {
         let body = http::get(self.http[place], &format!("/v1/plans?target={TARGET}"))?;
         let answer: Value = serde_json::from_slice(&body).ok()?;
@@ -204,7 +213,7 @@ impl Cluster {
         Some(self.status(place)?.checkpoint?.height)
     }
 
-    /// Waits for so many more checkpoints at a replica.
+    /// Waits until a replica has made `count` more checkpoints, and returns the height.
     pub(crate) fn checkpoints(&self, place: usize, count: u64) -> Height {
         let from = self.checkpoint(place).map_or(0, Height::number);
         let wanted = Height::new(from + count * INTERVAL);
@@ -213,7 +222,7 @@ impl Cluster {
         })
     }
 
-    /// Waits until a replica has certified the same state as another at a height above one.
+    /// Waits until two replicas have certified the same state at a height greater than `above`.
     pub(crate) fn agree_above(&self, one: usize, other: usize, above: Height) {
         let states = |place| {
             let told = self.events(place, "checkpoint").into_iter();
@@ -235,7 +244,7 @@ impl Cluster {
             };
             let logs: Vec<String> = (0..self.http.len()).map(|place| tail(&self.log(place, "log"))).collect();
             let said: Vec<_> = (0..self.http.len()).map(|place| self.status(place)).collect();
-            panic!("waited in vain for {what}:\n{}\n{said:#?}", logs.join("\n"))
+            panic!("timed out waiting for {what}:\n{}\n{said:#?}", logs.join("\n"))
         })
     }
 }
@@ -243,48 +252,53 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         for child in self.running.iter_mut().flatten() {
-            // It may have ended by itself; then there is nothing left to end.
+            // Ignore errors: the process may have exited already.
             let _ = child.kill();
             let _ = child.wait();
         }
     }
 }
 
-/// The commands under a heading of docs/deploy.md, as somebody types them whose names and addresses are these.
+/// Returns the commands under a heading of docs/deploy.md, with the example names and addresses replaced as
+/// given in `own`.
 pub(crate) fn guide(heading: &str, own: &[(&str, &str)]) -> Vec<String> {
     let page = include_str!("../../../docs/deploy.md");
     let below = page.split(&format!("## {heading}\n")).nth(1).expect("the heading is there");
     let block =
         below.split("```").nth(1).and_then(|block| block.strip_prefix("sh\n")).expect("commands follow");
     let typed = own.iter().fold(block.to_owned(), |text, (example, own)| text.replace(example, own));
-    typed.lines().map(|line| line.strip_prefix("quorate ").expect("it is ours").to_owned()).collect()
+    typed
+        .lines()
+        .map(|line| line.strip_prefix("quorate ").expect("each command starts with `quorate`").to_owned())
+        .collect()
 }
 
-/// Runs a command in a party's folder, which gets these files before and gives them back; nothing else leaves it.
+/// Runs a command in a party's directory. The `shared` files are copied in before and copied back afterwards.
+/// No other file leaves the directory.
 pub(crate) fn at(home: &Path, shared: &[&PathBuf], command: &str) -> String {
     asking(&[], home, shared, command)
 }
 
-/// The same, for a command that speaks to these replicas.
+/// Runs a command like [`at`], with `QUORATE_REPLICAS` set to these replicas.
 pub(crate) fn asking(replicas: &[SocketAddr], home: &Path, shared: &[&PathBuf], command: &str) -> String {
     let own = |file: &PathBuf| home.join(file.file_name().expect("it has a name"));
     for file in shared.iter().filter(|file| file.exists()) {
-        fs::copy(file, own(file)).expect("the folder is ours");
+        fs::copy(file, own(file)).expect("the directory is writable");
     }
     let replicas: Vec<String> = replicas.iter().map(|address| format!("http://{address}")).collect();
     let mut program = quorate();
     program.current_dir(home).args(command.split(' ')).env("QUORATE_REPLICAS", replicas.join(","));
     let done = program.output().expect("the binary starts");
-    // A check says by 3 that more owners must sign.
+    // `root check` exits with code 3 if more owners must sign.
     let is_well = done.status.success() || command.starts_with("root check") && done.status.code() == Some(3);
     assert!(is_well, "{command}: {}", String::from_utf8_lossy(&done.stderr));
     for file in shared.iter().filter(|file| own(file).exists()) {
-        fs::copy(own(file), file).expect("the folder is ours");
+        fs::copy(own(file), file).expect("the directory is writable");
     }
     String::from_utf8(done.stdout).expect("it is text")
 }
 
-/// The example's policies twenty times as fast, without owners and agents.
+/// Returns the example policies sped up 20 times, without owners and agents.
 fn quick_policies() -> String {
     let text = include_str!("../../../examples/policies/airflow.toml");
     let file = PolicyFile::parse("policy.toml", text).expect("the example is sound");
@@ -292,7 +306,7 @@ fn quick_policies() -> String {
     let agents = file.targets_without_agent().map(|target| (target.clone(), nobody)).collect();
     let completion = Completion { agents, owner: Some("nobody".to_owned()), rules: Rules::NEWEST };
     let genesis = file.genesis(&completion).expect("it is complete");
-    let text = policy_text(&scaled(&genesis, "20".parse().expect("it is a speed")));
+    let text = policy_text(&scaled(&genesis, "20".parse().expect("a valid speed")));
     text.lines()
         .filter(|line| !line.starts_with("agent = ") && !line.starts_with("owner = "))
         .collect::<Vec<_>>()

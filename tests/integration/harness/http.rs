@@ -1,7 +1,7 @@
-//! One HTTP request to a process on this machine. It is not a client for anything else: one connection a
-//! request, and the whole answer within a fixed time.
+//! A minimal HTTP client for local test processes. It opens one connection per request and reads the whole
+//! response with a timeout.
 //!
-//! Invariant: a process that is gone or stands still is `None`, not a wait without end.
+//! Invariant: a request to a dead or frozen process returns `None` and never hangs.
 
 use std::{
     io::{Read as _, Write as _},
@@ -9,18 +9,19 @@ use std::{
     time::Duration,
 };
 
-/// How long connecting, and each read and write, may take. A loaded machine is slow and no failure.
+/// The timeout for connecting and for each read and write. It is generous so that a loaded machine does not
+/// cause failures.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The same for whoever has others to serve, and nothing to lose.
+/// The timeout for best-effort requests, whose caller has other replicas to serve.
 const HASTE: Duration = Duration::from_secs(2);
 
-/// Fetches a path; the body, when the answer is a success.
+/// Sends a GET request and returns the body if the status is 2xx.
 pub(crate) fn get(address: SocketAddr, path: &str) -> Option<Vec<u8>> {
     success(ask(address, path)?)
 }
 
-/// Fetches a path; the answer's status and body.
+/// Sends a GET request and returns the status and body.
 pub(crate) fn ask(address: SocketAddr, path: &str) -> Option<(u16, Vec<u8>)> {
     exchange(address, &format!("GET {path} HTTP/1.1\r\n"), &[], PATIENCE)
 }
@@ -29,19 +30,19 @@ fn success((status, body): (u16, Vec<u8>)) -> Option<Vec<u8>> {
     (200..300).contains(&status).then_some(body)
 }
 
-/// Posts JSON to a path; the answer's body, when it is a success.
+/// Posts JSON and returns the response body if the status is 2xx.
 pub(crate) fn post_json(address: SocketAddr, path: &str, body: &[u8]) -> Option<Vec<u8>> {
     success(post(address, path, body)?)
 }
 
-/// Posts JSON to a path; the answer's status and body.
+/// Posts JSON and returns the response status and body.
 pub(crate) fn post(address: SocketAddr, path: &str, body: &[u8]) -> Option<(u16, Vec<u8>)> {
     exchange(address, &post_head(path, body), body, PATIENCE)
 }
 
-/// Posts JSON to a path, and gives up soon on a process that stands still.
+/// Posts JSON with a short timeout, so that a frozen process does not block the caller.
 pub(crate) fn post_in_haste(address: SocketAddr, path: &str, body: &[u8]) {
-    // What is missed is missed.
+    // Failed requests are not retried.
     let _ = exchange(address, &post_head(path, body), body, HASTE);
 }
 

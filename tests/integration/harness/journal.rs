@@ -1,7 +1,7 @@
-//! What a replica signed, read back from its journal once it has ended, and the rules that it must keep.
+//! Reads a stopped replica's journal and checks that everything it signed obeys the protocol's safety rules.
 //!
-//! The rules are restated here from the protocol's text, without its code. Invariant: a journal is only read
-//! while its replica does not run; the journal's own lock sees to that.
+//! The rules are reimplemented here from the specification, without the protocol's code. Invariant: a journal
+//! is only read while its replica is stopped, which the journal's lock enforces.
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +20,7 @@ use quorate_disk::{FileDisk, SALT_BYTES, Salt};
 use quorate_replica::Membership;
 use quorate_types::{ConductCounts, Digest, Height, View, WindowIndex};
 
-/// What was counted while a journal was checked.
+/// The number of signed messages of each kind in a journal.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Signed {
     pub(crate) votes: usize,
@@ -30,25 +30,25 @@ pub(crate) struct Signed {
     pub(crate) reports: usize,
 }
 
-/// Everything that was signed, in the order of signing, and what was committed.
+/// Everything that a replica signed and committed, checked in the order of signing.
 #[derive(Debug, Default)]
 pub(crate) struct Rules {
     pub(crate) votes: BTreeMap<View, BlockId>,
-    /// Block and certificates, by digest.
+    /// The digest of the proposed block and its certificates, by view.
     pub(crate) proposals: BTreeMap<View, Digest>,
-    /// The views of highest certificates that were signed with the views that timed out.
+    /// For each view that timed out, the view of the highest certificate signed with the timeout.
     pub(crate) timeouts: BTreeMap<View, View>,
     pub(crate) endorsed: BTreeMap<Subject, Digest>,
-    /// The commands' heads.
+    /// The head of each report command, by window.
     pub(crate) reports: BTreeMap<WindowIndex, Vec<u8>>,
-    /// What was said of the states after these heights.
+    /// The digest of each signed checkpoint, by height.
     pub(crate) checkpoints: BTreeMap<Height, Digest>,
     pub(crate) committed: BTreeMap<Height, BlockId>,
-    /// What was said in PBFT, by kind, view and height.
+    /// The digest of each signed PBFT message, by kind, view and height.
     pub(crate) pbft: BTreeMap<(&'static str, View, Height), Digest>,
     last_timeout: Option<View>,
     last_checkpoint: Option<Height>,
-    /// The newest slot of each kind of statement in PBFT.
+    /// The latest view and height for each kind of PBFT message.
     slots: BTreeMap<&'static str, (View, Height)>,
     blocks: BTreeMap<BlockId, Arc<Block>>,
     last_report: Option<WindowIndex>,
@@ -56,46 +56,46 @@ pub(crate) struct Rules {
     signed: Signed,
 }
 
-/// Where the journal of a replica's newest epoch lies.
+/// Returns the journal directory of a replica's newest epoch.
 pub(crate) fn folder(replica_file: &Path) -> PathBuf {
     let member = member(replica_file);
     member.epochs.journal(member.root.committee().epoch())
 }
 
-/// Who a replica is in its newest epoch.
+/// Returns a replica's membership in its newest epoch.
 pub(crate) fn member(replica_file: &Path) -> Membership {
     Membership::read(&config(replica_file)).expect("the replica ran with these keys")
 }
 
-/// What a replica runs with.
+/// Loads a replica's configuration.
 pub(crate) fn config(replica_file: &Path) -> ReplicaConfig {
     let flags = ReplicaFlags { config: Some(replica_file.to_owned()), ..ReplicaFlags::default() };
     ReplicaConfig::resolve(flags).expect("the replica ran with this file")
 }
 
-/// Reads a replica's journal and checks that nothing in it contradicts anything else in it.
+/// Checks a replica's journal for contradictions and returns its signature counts.
 ///
 /// # Panics
-/// With the contradiction.
+/// Panics if two entries contradict each other.
 pub(crate) fn check(replica_file: &Path) -> Signed {
     read(replica_file).signed
 }
 
-/// The same; what was signed.
+/// Checks a replica's journal for contradictions and returns everything that the replica signed.
 ///
 /// # Panics
-/// With the contradiction.
+/// Panics if two entries contradict each other.
 pub(crate) fn read(replica_file: &Path) -> Rules {
     let member = member(replica_file);
     let identity = Identity { cluster: member.root.committee().cluster(), key: member.key.public().id() };
     let salt = Salt::new([7; SALT_BYTES]);
     let journal_config = JournalConfig { identity, salt, segment_bytes: SEGMENT_BYTES };
-    let disk = FileDisk::open(&folder(replica_file)).expect("the replica has ended");
+    let disk = FileDisk::open(&folder(replica_file)).expect("the replica has exited");
     let mut rules = Rules::default();
     let opened = Journal::open(disk, journal_config, |entry| match entry.kind {
         RECORD => rules.record(borsh::from_slice(entry.payload).expect("a record decodes")),
         NOTE => rules.note(borsh::from_slice(entry.payload).expect("a note decodes")),
-        // It restates what other entries said.
+        // A checkpoint record only repeats the content of other entries.
         BASE => {}
         other => panic!("an entry of the unknown kind {other}"),
     });
@@ -103,7 +103,8 @@ pub(crate) fn read(replica_file: &Path) -> Rules {
     rules
 }
 
-/// What a proposal's signature says of its view: the block, and the certificates that come with it.
+/// Returns a digest of the content that a proposal's signature covers: the block and its accompanying
+/// certificates.
 pub(crate) fn proposed(proposal: &Proposal) -> Digest {
     let Proposal { block, entry, .. } = proposal;
     Digest::of_value(&(block.id(), Digest::of_value(&(block.justify(), entry))))
@@ -117,7 +118,7 @@ impl Rules {
             }
             Record::Proposal { block, proposal } => {
                 self.signed.proposals += 1;
-                // The block of the very first proposal may stand in a base.
+                // The block of the very first proposal may be stored in a checkpoint record.
                 if let Some(block) = self.blocks.get(&block) {
                     let view = block.view();
                     let said = proposed(&proposal.with_block(Arc::clone(block)));
@@ -158,7 +159,8 @@ impl Rules {
         }
     }
 
-    /// In PBFT each height of a view has votes of its own, and a replica comes to them in their order.
+    /// Checks a PBFT record. PBFT has separate votes for each height of a view, and a replica must cast them
+    /// in order.
     fn pbft(&mut self, record: PbftRecord) {
         let (kind, slot, said) = match record {
             PbftRecord::Prepare(vote) => ("prepare", (vote.view, vote.height), vote.block),
@@ -168,7 +170,7 @@ impl Rules {
                 (change.view, Height::ZERO),
                 Digest::of_value(&(change.decided, change.prepared)),
             ),
-            // A backup stores the primary's too, which must be the same for all.
+            // A backup also stores the primary's new-view message, which must be the same on all replicas.
             PbftRecord::NewView(new) => {
                 ("new view", (new.view, Height::ZERO), Digest::of_value(&new.changes))
             }
@@ -195,10 +197,13 @@ impl Rules {
             }
             Seal::Conduct { window, totals } => {
                 if let Some((earlier, before)) = self.last_conduct.replace((window, totals.clone())) {
-                    assert!(earlier < window && totals.since(&before).is_some(), "conduct falls at {window}");
+                    assert!(
+                        earlier < window && totals.since(&before).is_some(),
+                        "conduct totals or windows regress at {window}"
+                    );
                 }
             }
-            // It takes nothing back: what it names is not signed again.
+            // This record retracts nothing. The items that it covers are never signed again.
             Seal::Forgotten(_) => {}
         }
     }

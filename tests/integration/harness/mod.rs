@@ -1,7 +1,8 @@
-//! A real cluster for tests: the processes of `quorate dev`, killed, restarted and looked at from outside.
+//! A test harness that runs a real cluster with `quorate dev`, and kills, restarts and inspects its
+//! processes.
 //!
-//! It knows nothing that an operator could not know: addresses, process identifiers, files, the API. Invariant: no
-//! process outlives a test, whether it passes, fails or is killed itself.
+//! It uses only what is available to an operator: addresses, PIDs, files and the API. Invariant: no process
+//! outlives a test, whether the test passes, fails or is killed.
 
 pub(crate) mod adversaries;
 pub(crate) mod cluster;
@@ -20,13 +21,14 @@ use std::time::Duration;
 use quorate_runtime::clock::Stopwatch;
 use quorate_types::Millis;
 
-/// How long a condition may take to come true. A loaded machine is slow and no failure.
+/// The timeout for a condition to become true. It is generous so that a loaded machine does not cause
+/// failures.
 const PATIENCE: Millis = Millis::from_secs(300);
 
-/// How long between two looks at a condition.
+/// The interval between two checks of a condition.
 const POLL: Duration = Duration::from_millis(50);
 
-/// Looks again and again until there is something; `None` when patience is at its end.
+/// Calls `look` repeatedly until it returns a value. Returns `None` on timeout.
 pub(crate) fn poll<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
     let watch = Stopwatch::start();
     loop {

@@ -1,4 +1,5 @@
-//! One private Postgres for a test binary, a fresh database for each test. The server ends with the binary.
+//! One private Postgres server per test binary, with a fresh database for each test. The server stops when
+//! the binary exits.
 
 use quorate_dev::postgres::PrivatePostgres;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -7,7 +8,7 @@ use tokio::sync::OnceCell;
 static SERVER: OnceCell<PrivatePostgres> = OnceCell::const_new();
 static DATABASES: AtomicU32 = AtomicU32::new(0);
 
-/// The URL of a database that nobody has used.
+/// Creates an empty database and returns its URL.
 pub(crate) async fn fresh_database() -> String {
     let server = SERVER
         .get_or_init(async || PrivatePostgres::temporary().await.expect("a private Postgres starts"))

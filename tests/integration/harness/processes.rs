@@ -1,31 +1,31 @@
-//! Processes by their identifiers: signals, and whether they still run.
+//! Helpers that signal processes by PID and check whether they are running.
 //!
-//! Invariant: only identifiers that the cluster under test told of are ever signalled.
+//! Invariant: only PIDs reported by the cluster under test are signalled.
 
 use std::{fs, path::Path};
 
 pub(crate) use rustix::process::Signal;
 use rustix::process::{Pid, kill_process};
 
-/// Sends a signal; a process that is gone already is left in peace.
+/// Sends a signal. Does nothing if the process has already exited.
 pub(crate) fn signal(pid: u32, signal: Signal) {
     if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
-        // The only failure between a user's own processes is that there is none any more.
+        // For processes of the same user, this can only fail if the process no longer exists.
         let _ = kill_process(pid, signal);
     }
 }
 
-/// Whether a process runs; one that has ended and was not waited for does not. While any of its threads is still
-/// ending, its files and locks are still held.
+/// Returns whether a process is running. A zombie counts as stopped, unless one of its threads is still
+/// exiting, because its files and locks are held until then.
 pub(crate) fn runs(pid: u32) -> bool {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // The state follows the name, which stands in parentheses and may hold any character.
+    // The state follows the process name, which is in parentheses and may contain any character.
     let state = stat.rsplit_once(") ").and_then(|(_, rest)| rest.chars().next());
     threads > 1 || state.is_some_and(|state| state != 'Z' && state != 'X')
 }
 
-/// The command lines of all running processes that name the folder.
+/// Returns the command lines of all running processes that mention the directory.
 pub(crate) fn naming(folder: &Path) -> Vec<String> {
     let folder = folder.to_string_lossy();
     let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };

@@ -1,7 +1,7 @@
-//! Telemetry of an engine that does not exist: one gauge, posted on a steady beat to every replica's door.
+//! A mock engine that posts one gauge to every replica's ingest endpoint at a fixed interval.
 //!
-//! Every door gets the same bytes, as from one collector that fans out. Invariant: the thread ends with its
-//! handle.
+//! Every replica receives the same bytes, as if one collector fanned them out. Invariant: the thread stops
+//! when its handle is dropped.
 
 use std::{
     net::SocketAddr,
@@ -18,10 +18,10 @@ use serde_json::json;
 use super::http;
 use quorate_runtime::clock::wall_clock;
 
-/// Several beats in a window of half a second.
+/// The interval between posts. A half-second window contains several.
 const BEAT: Duration = Duration::from_millis(100);
 
-/// An engine that posts how many tasks wait for a slot of the pool.
+/// A mock engine that posts the number of tasks waiting for a slot in the pool.
 #[derive(Debug)]
 pub(crate) struct Engine {
     waiting: Arc<AtomicI64>,
@@ -30,7 +30,7 @@ pub(crate) struct Engine {
 }
 
 impl Engine {
-    /// Begins to post to the doors, with nothing waiting.
+    /// Starts posting to the given ingest endpoints, with a backlog of zero.
     pub(crate) fn start(doors: Vec<SocketAddr>) -> Self {
         let (waiting, ended) = (Arc::new(AtomicI64::new(0)), Arc::new(AtomicBool::new(false)));
         let (level, end) = (Arc::clone(&waiting), Arc::clone(&ended));
@@ -38,7 +38,7 @@ impl Engine {
             while !end.load(Ordering::Relaxed) {
                 let body = gauge(level.load(Ordering::Relaxed));
                 for door in &doors {
-                    // A replica that is down misses the sample: that is what is tested.
+                    // A replica that is down misses the sample, as the tests intend.
                     http::post_in_haste(*door, "/v1/metrics", &body);
                 }
                 std::thread::sleep(BEAT);
@@ -47,7 +47,7 @@ impl Engine {
         Self { waiting, ended, thread: Some(thread) }
     }
 
-    /// From the next beat on so many tasks wait.
+    /// Sets the number of waiting tasks, starting with the next post.
     pub(crate) fn wait_for_slots(&self, tasks: i64) {
         self.waiting.store(tasks, Ordering::Relaxed);
     }
@@ -57,7 +57,7 @@ impl Drop for Engine {
     fn drop(&mut self) {
         self.ended.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
-            // A thread that only posts does not panic, and a test may be failing already.
+            // Ignore the result: the thread does not panic, and the test may already be panicking.
             let _ = thread.join();
         }
     }

@@ -1,7 +1,7 @@
-//! A collector of traces: it takes what the cluster's processes post over OTLP/HTTP and decodes it with
-//! OpenTelemetry's own definitions.
+//! A mock trace collector. It receives spans from the cluster's processes over OTLP/HTTP and decodes them
+//! with OpenTelemetry's protobuf definitions.
 //!
-//! Invariant: a body that does not decode is kept as an error, so a test sees it.
+//! Invariant: a body that fails to decode is counted, so that a test can detect it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,13 +15,13 @@ use opentelemetry_proto::tonic::{
 };
 use prost::Message as _;
 
-/// A span as it was received.
+/// A span received by the collector.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Received {
     pub(crate) instance: String,
     pub(crate) trace: Vec<u8>,
     pub(crate) span: Vec<u8>,
-    /// Empty for a span without one.
+    /// The ID of the parent span. Empty for a root span.
     pub(crate) parent: Vec<u8>,
     pub(crate) name: String,
 }
@@ -54,12 +54,12 @@ impl Collector {
         Self { taken, address, _runtime: runtime }
     }
 
-    /// Where to post.
+    /// Returns the URL to which processes post traces.
     pub(crate) fn url(&self) -> String {
         format!("http://{}", self.address)
     }
 
-    /// Whose spans a trace holds, by service instance: their names.
+    /// Returns the span names in a trace, grouped by service instance.
     pub(crate) fn instances(&self, trace: &[u8]) -> BTreeMap<String, BTreeSet<String>> {
         let mut instances: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for span in lock(&self.taken).spans.iter().filter(|span| span.trace == trace) {
@@ -68,7 +68,7 @@ impl Collector {
         instances
     }
 
-    /// All spans whose parent was not received in the same trace.
+    /// Returns all spans whose parent was not received in the same trace.
     pub(crate) fn orphans(&self) -> Vec<Received> {
         let taken = lock(&self.taken);
         let known: BTreeSet<_> = taken.spans.iter().map(|span| (&span.trace, &span.span)).collect();
@@ -77,7 +77,7 @@ impl Collector {
         taken.spans.iter().filter(has_no_parent).cloned().collect()
     }
 
-    /// How many bodies did not decode.
+    /// Returns the number of bodies that failed to decode.
     pub(crate) fn malformed(&self) -> usize {
         lock(&self.taken).malformed
     }

@@ -1,7 +1,7 @@
-//! An operator who never rests: it stops a target and resumes it, through whichever replica answers, and remembers what
-//! it was told is committed.
+//! A simulated operator that stops and resumes a target in a loop, through any replica that responds. It
+//! records the requests that are acknowledged as committed.
 //!
-//! Invariant: its thread ends with its handle, which gives what was acknowledged.
+//! Invariant: ending the client joins its thread and returns the acknowledged requests.
 
 use std::{
     net::SocketAddr,
@@ -22,14 +22,14 @@ use quorate_knowledge::operator_request::{OperatorAction, OperatorRequest, Selec
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{Digest, SecretKey, TargetId, UnixMillis};
 
-/// What a replica said is committed.
+/// A request that a replica acknowledged as committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Acknowledged {
     pub(crate) digest: Digest,
     pub(crate) height: u64,
 }
 
-/// The operator at work.
+/// A handle to the thread that sends the operator requests.
 #[derive(Debug)]
 pub(crate) struct Client {
     ended: Arc<AtomicBool>,
@@ -37,7 +37,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Begins to ask these replicas of the cluster in the folder.
+    /// Starts sending requests to `replicas`, which belong to the cluster in the directory `folder`.
     pub(crate) fn start(folder: &Path, replicas: Vec<SocketAddr>) -> Self {
         let layout = Layout::of(folder.to_owned());
         let key = read_secret_key(&layout.operator_key(0)).expect("it was written");
@@ -64,10 +64,10 @@ impl Client {
         Self { ended, thread }
     }
 
-    /// Ends it; everything that was acknowledged.
+    /// Stops the thread and returns all acknowledged requests.
     pub(crate) fn end(self) -> Vec<Acknowledged> {
         self.ended.store(true, Ordering::Relaxed);
-        self.thread.join().expect("it only asks")
+        self.thread.join().expect("the client thread does not panic")
     }
 }
 
@@ -79,7 +79,7 @@ fn stop() -> OperatorAction {
     OperatorAction::Stop { targets: targets(), mode: StopMode::Hold }
 }
 
-/// Lifts the operator's own stop with this counter, and those before.
+/// Returns an action that lifts the operator's own stops up to and including counter `stopped`.
 fn resume(key: &SecretKey, stopped: u64) -> OperatorAction {
     OperatorAction::Resume { targets: targets(), seen: [(key.public().id(), stopped)].into() }
 }
@@ -95,10 +95,11 @@ fn request(root: &VerifiedRoot, counter: u64, request: OperatorAction) -> Operat
     }
 }
 
-/// Hands the request to one replica, and asks it what became of it; nothing when it is killed meanwhile.
+/// Submits the request to one replica and waits for the outcome. Returns `None` if it is not acknowledged,
+/// for example because the replica is killed.
 fn ask(request: &OperatorRequest, key: &SecretKey, replica: SocketAddr) -> Option<Acknowledged> {
     let Some((202, _)) = http::post(replica, "/v1/operator-requests", &request.sign(key).to_json()) else {
-        // Nobody is there, or its queue is full: the next one is asked.
+        // The replica is down or its queue is full. The caller tries the next one.
         std::thread::sleep(std::time::Duration::from_millis(20));
         return None;
     };

@@ -1,6 +1,8 @@
-//! A long history without the time that it took: four replicas' consensus in memory, and the journals of the first of them.
+//! Generates a long history quickly, by running the consensus of four replicas in memory and writing the
+//! journals of the first few.
 //!
-//! Every block holds a command and was voted for by all. Invariant: a journal is what its replica would have written.
+//! Every block contains a command and has the votes of all replicas. Invariant: each journal matches what a
+//! real replica would have written.
 
 use std::{collections::VecDeque, path::Path, sync::Arc};
 
@@ -13,14 +15,14 @@ use quorate_disk::{FileDisk, SALT_BYTES, Salt};
 use quorate_replica::Membership;
 use quorate_types::{Height, Millis, ReplicaIndex};
 
-/// Bytes of a command: a report of a few series.
+/// The size of a command in bytes, about that of a report with a few series.
 const COMMAND_BYTES: usize = 1_000;
 
-/// Writes the journals of so many of these replicas, from the first on, with so many committed blocks.
+/// Writes journals with `blocks` committed blocks for the first `journals` replicas.
 pub(crate) fn write(replica_files: &[&Path], journals: usize, blocks: u64) {
     let members: Vec<Membership> = replica_files
         .iter()
-        .map(|file| Membership::read(&config(file)).expect("the cluster is founded"))
+        .map(|file| Membership::read(&config(file)).expect("the cluster was created"))
         .collect();
     let written = replica_files.iter().zip(&members).take(journals);
     let mut journals: Vec<_> = written.map(|(file, member)| journal(file, member)).collect();
@@ -32,12 +34,14 @@ pub(crate) fn write(replica_files: &[&Path], journals: usize, blocks: u64) {
         if underway.is_empty() {
             turn += 1;
             let command = Command::new(turn.to_le_bytes().to_vec(), vec![b'x'; COMMAND_BYTES]);
-            cores[0].handle(now, Input::Submit(command.expect("it is small"))).expect("there is room");
+            cores[0]
+                .handle(now, Input::Submit(command.expect("the value is within the limit")))
+                .expect("there is enough capacity");
             carry_out(0, &mut cores[0], &mut underway, journals.get_mut(0));
         }
         let Some((from, to, message)) = underway.pop_front() else { continue };
-        let from = ReplicaIndex::new(u16::try_from(from).expect("it is small"));
-        // What comes late is refused; that is part of the history.
+        let from = ReplicaIndex::new(u16::try_from(from).expect("the value is within the limit"));
+        // Late messages are rejected, which is normal, so the result is ignored.
         let _ = cores[to].handle(now, Input::Message { from, message });
         carry_out(to, &mut cores[to], &mut underway, journals.get_mut(to));
     }
@@ -48,10 +52,11 @@ pub(crate) fn write(replica_files: &[&Path], journals: usize, blocks: u64) {
 
 fn journal(replica_file: &Path, member: &Membership) -> Journal<FileDisk> {
     let identity = Identity { cluster: member.root.committee().cluster(), key: member.key.public().id() };
-    let disk = FileDisk::open(&config(replica_file).data_dir.join("journal")).expect("nobody runs");
+    let disk = FileDisk::open(&config(replica_file).data_dir.join("journal"))
+        .expect("no replica has the journal open");
     let salt = Salt::new([7; SALT_BYTES]);
     let config = JournalConfig { identity, salt, segment_bytes: SEGMENT_BYTES };
-    Journal::open(disk, config, |_| {}).expect("the folder is empty").0
+    Journal::open(disk, config, |_| {}).expect("the directory is empty").0
 }
 
 fn core(member: &Membership) -> Core {
@@ -76,7 +81,7 @@ fn carry_out(
         match output {
             Output::Persist(record) | Output::Append(record) => {
                 if let Some(journal) = &mut journal {
-                    let record = borsh::to_vec(&record).expect("memory takes all");
+                    let record = borsh::to_vec(&record).expect("writing to memory does not fail");
                     journal.append(RECORD, &record).expect("the disk works");
                 }
             }

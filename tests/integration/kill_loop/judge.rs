@@ -1,8 +1,8 @@
-//! The judge of the kill loop before made-up statements: it names every contradiction, and blames nobody who kept to
-//! the rules.
+//! Tests the kill loop's equivocation checker with synthetic statements. It must report every conflict and
+//! never accuse an honest replica.
 //!
-//! Keys, signatures and encodings are the production code's; what is said with them is not. Invariant: each case
-//! differs from the honest one in a single thing.
+//! The statements are made up, but keys, signatures and encodings come from the production code. Invariant:
+//! each case differs from honest behaviour in exactly one way.
 
 use std::{panic, sync::Arc};
 
@@ -26,7 +26,7 @@ use quorate_types::{
 const HOTSTUFF2: u8 = 1;
 const NO_PROTOCOL: u8 = 0;
 
-/// What a case shows the judge: frames with their senders, then journals with their owners.
+/// The input of one test case: frames with their senders, followed by journals with their replicas.
 #[derive(Default)]
 struct Shown {
     frames: Vec<(u16, Frame)>,
@@ -50,7 +50,7 @@ impl Shown {
 }
 
 fn key(place: u16) -> SecretKey {
-    SecretKey::from_seed(&[u8::try_from(place).expect("it is small") + 1; 32])
+    SecretKey::from_seed(&[u8::try_from(place).expect("the value is within the limit") + 1; 32])
 }
 
 fn committee() -> Committee {
@@ -59,13 +59,15 @@ fn committee() -> Committee {
 }
 
 fn sign(place: u16, kind: StatementKind, protocol: u8, body: &impl BorshSerialize) -> Signature {
-    let body = borsh::to_vec(body).expect("memory takes all");
+    let body = borsh::to_vec(body).expect("writing to memory does not fail");
     key(place).sign(&statement_bytes(kind, &committee().domain(protocol), &body))
 }
 
-/// A child of the first block's certificate, or of genesis; `mark` tells blocks of one view apart.
+/// Builds a block on top of `justify`, which certifies the first block or genesis. `mark` distinguishes
+/// blocks of the same view.
 fn block(view: u64, justify: QuorumCertificate, mark: u8) -> Arc<Block> {
-    let command = quorate_consensus::Command::new(vec![mark], Vec::new()).expect("it is small");
+    let command =
+        quorate_consensus::Command::new(vec![mark], Vec::new()).expect("the value is within the limit");
     let payload = Payload::new(vec![command]);
     Arc::new(Block::new(View::new(view), ReplicaIndex::new(1), justify, payload))
 }
@@ -105,7 +107,7 @@ fn timeout(sender: u16, high_qc: QuorumCertificate) -> Message {
     timed_out(sender, high_qc, None)
 }
 
-/// A timeout whose entry is a certificate of these members for the view before.
+/// Builds a timeout message that carries a timeout certificate for the previous view, signed by `signers`.
 fn timeout_after(signers: &[u16]) -> Message {
     let genesis = QuorumCertificate::genesis(&committee());
     let view = View::new(4);
@@ -130,7 +132,8 @@ fn report(signed_at: u64) -> Message {
     };
     let report = header.sign(&committee().domain(NO_PROTOCOL), &key(2));
     let command = ControlCommand::Report { report, summary: summary.into() }.encode();
-    let command = quorate_consensus::Command::new(command.head, command.body).expect("it is small");
+    let command =
+        quorate_consensus::Command::new(command.head, command.body).expect("the value is within the limit");
     Message::Commands(vec![command])
 }
 
@@ -148,13 +151,14 @@ fn endorsement(digest: &[u8]) -> Frame {
 
 fn checkpoint(state: &[u8]) -> Message {
     let block = first(0);
-    let state = Snapshot::of(state).expect("it is small").id();
+    let state = Snapshot::of(state).expect("the value is within the limit").id();
     let checkpoint = Checkpoint { height: block.height(), view: block.view(), block: block.id(), state };
     let signature = sign(0, StatementKind::Checkpoint, HOTSTUFF2, &checkpoint);
     Message::CheckpointVote(CheckpointVote { checkpoint, voter: ReplicaIndex::new(0), signature })
 }
 
-/// The first block's certificate and that of its child, which commits it.
+/// Returns proposals that carry the certificates of the first block and of its child, which together commit
+/// the first block.
 fn committed_by_certificates(mark: u8) -> Vec<Message> {
     let parent = first(mark);
     let child = block(2, certificate(&[0, 1, 2], &parent), mark);
@@ -174,7 +178,8 @@ fn committing(block: &Block) -> Rules {
     rules
 }
 
-/// What the judge says: nothing, or how it names the first contradiction.
+/// Runs the checker under HotStuff-2. Returns its message for the first conflict, or `None` if there is no
+/// conflict.
 fn judged(shown: &Shown) -> Option<String> {
     judged_by(Protocol::HotStuff2, shown)
 }
@@ -182,8 +187,8 @@ fn judged(shown: &Shown) -> Option<String> {
 fn judged_by(protocol: Protocol, shown: &Shown) -> Option<String> {
     let mut wire = Vec::new();
     for (from, frame) in &shown.frames {
-        let frame = borsh::to_vec(frame).expect("memory takes all");
-        (ReplicaIndex::new(*from), frame).serialize(&mut wire).expect("memory takes all");
+        let frame = borsh::to_vec(frame).expect("writing to memory does not fail");
+        (ReplicaIndex::new(*from), frame).serialize(&mut wire).expect("writing to memory does not fail");
     }
     let judge = || {
         let mut statements = Statements::new(committee().agreeing_by(protocol));
@@ -193,7 +198,7 @@ fn judged_by(protocol: Protocol, shown: &Shown) -> Option<String> {
         }
     };
     let said = panic::catch_unwind(panic::AssertUnwindSafe(judge)).err()?;
-    Some(said.downcast_ref::<String>().expect("an assertion with values").clone())
+    Some(said.downcast_ref::<String>().expect("the panic has a formatted message").clone())
 }
 
 #[test]
@@ -232,11 +237,11 @@ fn the_judge_blames_nobody_who_kept_to_the_rules() {
             },
         ),
         (
-            "what the wire has stands in the journal",
+            "the journal contains the vote seen on the wire",
             Shown::messages([Message::Vote(vote(0, &one))]).and_journal(0, voted(&[&one, &later])),
         ),
         (
-            "what the wire has is older than the journal",
+            "the vote seen on the wire is older than the journal",
             Shown::messages([Message::Vote(vote(0, &one))]).and_journal(0, voted(&[&later])),
         ),
         (

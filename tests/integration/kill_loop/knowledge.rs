@@ -1,14 +1,14 @@
-//! What replicas keep in Postgres, row by row as text, up to a height.
+//! Reads each replica's Postgres tables as text rows, and compares them up to a height.
 //!
-//! Invariant: only columns that follow from the log are compared; which quorum signed a head, and what a later receipt
-//! made of a plan, are each replica's own.
+//! Invariant: only columns that the log determines are compared. The quorum that signed a head, and the plan
+//! state that a later receipt set, can differ between replicas.
 
 use std::{collections::BTreeMap, path::Path};
 
 use quorate_config::{ReplicaConfig, ReplicaFlags};
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Row as _};
 
-/// Tables, and what of them is equal at all replicas.
+/// The compared tables, each with the columns that must be equal on all replicas.
 const COLUMNS: [(&str, &str); 8] = [
     ("block_headers", "height, view, digest, parent, proposer, commands"),
     ("merged_windows", "height, window_index, cycle, closed_at, finality, reporters, partial_reporters"),
@@ -20,7 +20,7 @@ const COLUMNS: [(&str, &str); 8] = [
     ("refusals", "height, ordinal, command, reason, plan, target, replica"),
 ];
 
-/// What one database holds: each table's rows in order, and how far it is.
+/// The contents of one database: its applied height, and each table's rows in order.
 #[derive(Debug, Default)]
 pub(crate) struct Knowledge {
     pub(crate) height: u64,
@@ -28,7 +28,7 @@ pub(crate) struct Knowledge {
 }
 
 impl Knowledge {
-    /// Reads the database of a replica that has ended.
+    /// Reads the database of a replica that has exited.
     pub(crate) fn read(replica_file: &Path) -> Self {
         let flags = ReplicaFlags { config: Some(replica_file.to_owned()), ..ReplicaFlags::default() };
         let config = ReplicaConfig::resolve(flags).expect("the replica ran with this file");
@@ -38,7 +38,7 @@ impl Knowledge {
             let mut database = PgConnection::connect(url.reveal()).await.expect("the server runs");
             let mut knowledge = Self::default();
             let height = sqlx::query("SELECT height FROM applied_height").fetch_one(&mut database).await;
-            knowledge.height = unsigned(height.expect("there is one").get(0));
+            knowledge.height = unsigned(height.expect("the table has one row").get(0));
             for (table, columns) in COLUMNS {
                 let query = format!(
                     "SELECT height, ROW({columns})::text FROM {table} WHERE height IS NOT NULL ORDER BY 1, 2"
@@ -52,12 +52,12 @@ impl Knowledge {
         })
     }
 
-    /// The rows of a table between two heights.
+    /// Returns the rows of a table with a height greater than `above` and at most `to`.
     pub(crate) fn rows(&self, table: &str, above: u64, to: u64) -> Vec<&(u64, String)> {
         self.tables[table].iter().filter(|(height, _)| (above + 1..=to).contains(height)).collect()
     }
 
-    /// Asserts that two databases hold the same up to a height; how many rows that are.
+    /// Asserts that two databases have the same rows up to height `to`. Returns the number of rows compared.
     pub(crate) fn agree(&self, other: &Self, to: u64) -> usize {
         let mut rows = 0;
         for (table, _) in COLUMNS {

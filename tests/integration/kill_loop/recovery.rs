@@ -1,7 +1,9 @@
-//! How long a cluster of real processes takes to recover: figures for people, printed as a table and never asserted.
+//! Measures how long a cluster of real processes takes to recover. The results are printed as a table and
+//! never asserted.
 //!
-//! A time begins with the cause, or with the start of what was ended, and ends with the first look that sees the effect.
-//! Invariant: telemetry goes on all the while, so that there is always something to commit soon.
+//! Each measurement starts at the fault, or at the restart of the stopped process. It ends at the first poll
+//! that sees the recovery. Invariant: telemetry flows throughout, so there is always something to commit
+//! soon.
 
 use std::{
     fs,
@@ -24,32 +26,32 @@ use quorate_dev::postgres::PrivatePostgres;
 use quorate_runtime::clock::{Stopwatch, wall_clock};
 use quorate_types::Millis;
 
-/// How often each recovery is measured.
+/// The number of times that each kind of recovery is measured.
 const MEASURED: usize = 10;
 
-/// How often those are that take longer to prepare.
+/// The number of measurements for recoveries that are slow to set up.
 const MEASURED_LONGER: usize = 5;
 
-/// Blocks in the journal that a restart reads.
+/// The number of blocks in the journal that a restarting replica reads.
 const HISTORY_BLOCKS: u64 = 10_000;
 
-/// Blocks that are committed while Postgres is away.
+/// The number of blocks that are committed while Postgres is down.
 const BLOCKS_WITHOUT_DATABASE: u64 = 50;
 
-/// For how long half of the replicas stand still: views have their longest timers by then.
+/// How long half of the replicas are frozen. View timeouts have reached their maximum by then.
 const STANDS_STILL: Duration = Duration::from_secs(10);
 
-/// Between two looks.
+/// The interval between two status polls.
 const LOOK: Duration = Duration::from_millis(5);
 
-/// One kind of recovery, measured some times.
+/// A function that measures one kind of recovery several times.
 type Measure = fn(&mut Measured) -> Vec<Millis>;
 
-/// The last seat; the others are a quorum without it.
+/// The index of the last replica. The others are a quorum without it.
 const LAST: usize = REPLICAS - 1;
 
 #[test]
-#[ignore = "it prints figures and proves nothing: `just recovery-times`"]
+#[ignore = "prints measurements and asserts nothing: `just recovery-times`"]
 fn recovery_takes_this_long() {
     let load = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     println!("load average: {load}\n| what | median | least | most | times |\n|---|---|---|---|---|");
@@ -57,9 +59,9 @@ fn recovery_takes_this_long() {
     let kinds: [(&str, Measure); 5] = [
         ("Postgres is back, until a database holds what was committed meanwhile", Measured::postgres_away),
         ("leader killed, until another replica has the next block", Measured::leaders_killed),
-        ("a replica without which there is no quorum started again, until the next block", Measured::needed),
+        ("a replica needed for the quorum restarted, until the next block", Measured::needed),
         ("all four started again at once, until the next block", Measured::all_killed),
-        ("two of four go on after they stood still for 10 s, until the next block", Measured::stood_still),
+        ("two of four resumed after being frozen for 10 s, until the next block", Measured::stood_still),
     ];
     for (what, measure) in kinds {
         println!("{}", row(what, measure(&mut measured)));
@@ -79,7 +81,7 @@ fn row(what: &str, mut times: Vec<Millis>) -> String {
     format!("| {what} | {} | {least} | {most} | {} |", times[times.len() / 2], times.len())
 }
 
-/// A cluster under load, on a Postgres that can be ended.
+/// A cluster under load, with a Postgres server that can be stopped.
 struct Measured {
     cluster: Cluster,
     client: Option<Client>,
@@ -92,7 +94,7 @@ struct Measured {
 impl Measured {
     fn start() -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-        let (runtime, server_folder) = (runtime.expect("there are threads"), harness::cluster::folder());
+        let (runtime, server_folder) = (runtime.expect("the runtime starts"), harness::cluster::folder());
         let server = runtime.block_on(PrivatePostgres::start(&server_folder.path().join("server")));
         let server = server.expect("Postgres is installed");
         let url = server.url("quorate_{replica}");
@@ -103,7 +105,7 @@ impl Measured {
         Self { cluster, client: None, _engine: engine, server: Some(server), server_folder, runtime }
     }
 
-    /// How long it takes until a replica's status is as it must be.
+    /// Waits until a replica's status satisfies `is_so`, and returns the elapsed time.
     fn until(&self, place: usize, is_so: impl Fn(&StatusSnapshot) -> bool) -> Millis {
         let watch = Stopwatch::start();
         while !self.cluster.status(place).is_some_and(|status| is_so(&status)) {
@@ -118,17 +120,18 @@ impl Measured {
     }
 
     fn height(&self, place: usize) -> u64 {
-        height(&self.cluster, place).expect("it runs")
+        height(&self.cluster, place).expect("the process is running")
     }
 
     fn leaders_killed(&mut self) -> Vec<Millis> {
-        // From here on there is always something to commit, and often more than a database keeps up with.
+        // From here on there is always something to commit, often faster than the databases can store it.
         let addresses = (0..REPLICAS).map(|place| self.cluster.http(place)).collect();
         self.client = Some(Client::start(self.cluster.folder(), addresses));
         let one = |_| {
-            let view = self.cluster.status(0).expect("it runs").view.number();
-            // Leaders take turns: the one of this view, or of the next if that has begun meanwhile.
-            let victim = usize::try_from(view).expect("it is small") % REPLICAS;
+            let view = self.cluster.status(0).expect("the process is running").view.number();
+            // Leaders rotate. The victim leads this view, although the next view may have started since the
+            // status was read.
+            let victim = usize::try_from(view).expect("the value is within the limit") % REPLICAS;
             let other = (victim + 1) % REPLICAS;
             self.cluster.kill(&[victim]);
             let before = self.height(other);
@@ -140,13 +143,15 @@ impl Measured {
         (0..MEASURED).map(one).collect()
     }
 
-    /// While another is down, so that nothing commits before this one votes.
+    /// Measures the restart of a replica while another one is down, so that nothing commits until the
+    /// restarted replica votes.
     fn needed(&mut self) -> Vec<Millis> {
         self.cluster.kill(&[LAST]);
         let one = |_| {
             self.cluster.kill(&[0]);
             self.cluster.start_again(0);
-            // By now the votes that it sent before its end have arrived, and it has not begun again.
+            // By now the votes that it sent before the kill have arrived, and it has not started voting
+            // again.
             let before = self.height(1);
             let taken = self.until_above(1, before);
             self.until_above(0, before);
@@ -173,7 +178,7 @@ impl Measured {
         (0..MEASURED).map(one).collect()
     }
 
-    /// As after a partition into two halves.
+    /// Measures recovery after two of four replicas were frozen, which resembles a partition into two halves.
     fn stood_still(&mut self) -> Vec<Millis> {
         let one = |_| {
             let still = [1, 2].map(|place| self.cluster.replica_process(place));
@@ -188,13 +193,13 @@ impl Measured {
 
     fn postgres_away(&mut self) -> Vec<Millis> {
         let one = |_| {
-            let server = self.server.take().expect("it runs");
-            self.runtime.block_on(server.stop()).expect("it ends when it is asked to");
+            let server = self.server.take().expect("the process is running");
+            self.runtime.block_on(server.stop()).expect("Postgres stops on request");
             let before = self.height(0);
             self.until_above(0, before + BLOCKS_WITHOUT_DATABASE);
             let data_dir = self.server_folder.path().join("server");
             let again = PrivatePostgres::start(&data_dir);
-            self.server = Some(self.runtime.block_on(again).expect("it ran before"));
+            self.server = Some(self.runtime.block_on(again).expect("Postgres restarts"));
             let newest = self.height(0);
             self.until(0, |status| status.store.applied_height.number() >= newest)
         };
@@ -208,7 +213,7 @@ impl Drop for Measured {
     }
 }
 
-/// A cluster without a database, some of whose replicas have a long journal.
+/// A cluster without a database, in which some replicas have a long journal.
 struct Founded {
     _turn: harness::cluster::Turn,
     _folder: tempfile::TempDir,
@@ -234,7 +239,7 @@ impl Founded {
             replicas: (0..4).map(replica).collect(),
             now: wall_clock(),
         };
-        let (layout, ..) = found(&founding).expect("the folder is empty");
+        let (layout, ..) = found(&founding).expect("the directory is empty");
         let files: Vec<PathBuf> = (0..REPLICAS).map(|place| layout.replica_config(place)).collect();
         let paths: Vec<&Path> = files.iter().map(PathBuf::as_path).collect();
         history::write(&paths, journals, HISTORY_BLOCKS);
@@ -255,11 +260,11 @@ impl Founded {
                 serde_json::from_slice(&http::get(self.http[place], "/v1/status")?).ok()?;
             (status.height.number() >= HISTORY_BLOCKS).then_some(())
         });
-        whole.expect("it has all blocks in the end");
+        whole.expect("the replica gets all blocks");
     }
 }
 
-/// A replica that ends with the measurement, however that ends.
+/// A replica process that is killed on drop, even if the measurement panics.
 struct Running(Child);
 
 impl Drop for Running {
@@ -269,7 +274,7 @@ impl Drop for Running {
     }
 }
 
-/// How long a replica takes from its start until it has read a long journal.
+/// Measures how long a replica takes from its start until it has read a long journal.
 fn restarts_with_a_history() -> Vec<Millis> {
     let founded = Founded::new(1);
     let measure = |_| {
@@ -283,10 +288,11 @@ fn restarts_with_a_history() -> Vec<Millis> {
     (0..MEASURED_LONGER).map(measure).collect()
 }
 
-/// How long one without anything takes until it has the same from its peers.
+/// Measures how long a replica with an empty journal takes to fetch the same history from its peers.
 fn joins_a_history() -> Vec<Millis> {
     let measure = |_| {
-        // Peers that have met the replica would show that this is not its first start.
+        // Each run needs a new cluster. Peers that had seen the replica before would prove that this is not
+        // its first start.
         let founded = Founded::new(LAST);
         let peers: Vec<Running> = (0..LAST).map(|place| founded.start(place)).collect();
         (0..LAST).for_each(|place| founded.until_whole(place));

@@ -1,10 +1,10 @@
-//! Everything that replicas signed, from all places where it was seen: the wire as a listener wrote it down, and the
-//! journals. Whoever said two things in one place of its order has contradicted itself, and two blocks that the wire
-//! shows committed at one height contradict each other.
+//! Collects every statement that replicas signed, from the listener's recording and from the journals, and
+//! checks for conflicts. A replica that signed two different statements for one slot has equivocated. Two
+//! different blocks committed at one height are a conflict too.
 //!
-//! What is signed, what certifies and what commits is restated here, without the replicas' code for it; signatures are
-//! checked, so that nobody is blamed for what another sent. Invariant: it stops at the first contradiction and names
-//! both places where it was seen.
+//! The rules for signing, certifying and committing are reimplemented here, independently of the replicas'
+//! code. Signatures are verified, so no replica is blamed for a message that another one sent. Invariant: the
+//! checker panics at the first conflict, and names the sources of both statements.
 
 mod pbft;
 
@@ -32,7 +32,7 @@ use quorate_types::{Committee, Digest, Height, Protocol, ReplicaIndex, Signature
 /// More than two thirds of the replicas.
 const QUORUM: usize = REPLICAS - (REPLICAS - 1) / 3;
 
-/// Numbers of the kinds of statements, as docs/formats.md has them.
+/// The numeric codes of the statement kinds, as defined in docs/formats.md.
 mod kind {
     pub(super) const PROPOSAL: u8 = 1;
     pub(super) const VOTE: u8 = 2;
@@ -45,7 +45,7 @@ mod kind {
 /// Statements that are not consensus messages belong to no protocol.
 const NO_PROTOCOL: u8 = 0;
 
-/// A place in a replica's order in which it may say one thing.
+/// A position, such as a view or a window, for which a replica may sign only one statement.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Slot {
     Vote(View),
@@ -54,12 +54,12 @@ enum Slot {
     Endorsement(Subject),
     Report(WindowIndex),
     Checkpoint(Height),
-    /// By kind, view and height.
+    /// A PBFT statement, identified by its kind, view and height.
     Pbft(&'static str, View, Height),
 }
 
 impl Slot {
-    /// Whether both are places in one order, so that the smaller one came first.
+    /// Returns whether both slots belong to the same sequence, so that the smaller one was signed first.
     fn is_in_the_order_of(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Endorsement(one), Self::Endorsement(two)) => one.kind == two.kind,
@@ -78,7 +78,7 @@ impl Slot {
     }
 }
 
-/// A block as the wire had it: what decides whether it commits its parent.
+/// The fields of a block seen on the wire that determine whether it commits its parent.
 #[derive(Clone, Copy, Debug)]
 struct Seen {
     view: View,
@@ -88,21 +88,21 @@ struct Seen {
     justified_height: Height,
 }
 
-/// What was said, by whom, and where it was seen first.
+/// All signed statements, each with its signer and the source in which it was first seen.
 #[derive(Debug)]
 pub(crate) struct Statements {
     committee: Committee,
     said: BTreeMap<(ReplicaIndex, Slot), (Digest, String)>,
-    /// How often each kind was heard on the wire.
+    /// The number of messages of each kind that were seen on the wire.
     pub(crate) heard: BTreeMap<&'static str, usize>,
     blocks: BTreeMap<BlockId, Seen>,
     /// The certified block of each view, with its height.
     certified: BTreeMap<View, (BlockId, Height)>,
-    /// Digests of certificates that were looked at.
+    /// The digests of the certificates that were already checked.
     certificates: BTreeSet<Digest>,
     /// The block of each height, and where it was first seen to be committed.
     committed: BTreeMap<Height, (BlockId, String)>,
-    /// Where the statement comes from that is being looked at.
+    /// The source of the statement that is being checked.
     source: String,
 }
 
@@ -120,17 +120,17 @@ impl Statements {
         }
     }
 
-    /// How many different statements there are.
+    /// Returns the number of distinct statements.
     pub(crate) fn count(&self) -> usize {
         self.said.len()
     }
 
-    /// How many heights were seen to be committed.
+    /// Returns the number of heights that were seen to be committed.
     pub(crate) fn commits(&self) -> usize {
         self.committed.len()
     }
 
-    /// The protocol's number, as docs/formats.md has it.
+    /// Returns the protocol's numeric code, as defined in docs/formats.md.
     const fn protocol(&self) -> u8 {
         match self.committee.protocol() {
             Protocol::HotStuff2 => 1,
@@ -155,7 +155,8 @@ impl Statements {
         assert_eq!(*earlier, block, "{seen} and {source} have different blocks committed at height {height}");
     }
 
-    /// Asserts that the member signed this: product and version, kind, cluster, epoch, protocol, length, body.
+    /// Asserts that `who` signed this statement. The signed bytes are the product name and version, kind,
+    /// cluster, epoch, protocol, length and body.
     fn signed(
         &self,
         who: ReplicaIndex,
@@ -163,35 +164,36 @@ impl Statements {
         body: &impl BorshSerialize,
         signature: &Signature,
     ) {
-        let body = borsh::to_vec(body).expect("memory takes all");
+        let body = borsh::to_vec(body).expect("writing to memory does not fail");
         let domain = (self.committee.cluster(), self.committee.epoch(), protocol);
-        let domain = borsh::to_vec(&domain).expect("memory takes all");
+        let domain = borsh::to_vec(&domain).expect("writing to memory does not fail");
         let length = (body.len() as u64).to_le_bytes();
         let bytes = [b"quorate/1\0".as_slice(), &[kind], &domain, &length, &body].concat();
-        let key = self.committee.key(who).expect("replicas name members only");
+        let key = self.committee.key(who).expect("the signer is a committee member");
         let verified = key.verify(&bytes, signature);
         assert!(verified.is_ok(), "{}: a statement of kind {kind} that {who} did not sign", self.source);
     }
 
-    /// Takes what a listener wrote down.
+    /// Checks the frames that a listener recorded in `file`.
     pub(crate) fn wire(&mut self, file: &Path) {
         self.heard_on_the_wire(&fs::read(file).expect("the listener wrote it"));
     }
 
-    /// Takes senders with their frames, one after the other.
+    /// Checks a byte stream of consecutive pairs of sender and frame.
     pub(crate) fn heard_on_the_wire(&mut self, bytes: &[u8]) {
         self.source = "the wire".to_owned();
         let mut rest = bytes;
         while !rest.is_empty() {
             let (from, frame): (ReplicaIndex, Vec<u8>) =
-                <_>::deserialize(&mut rest).expect("the listener ended in order");
+                <_>::deserialize(&mut rest).expect("the listener exited cleanly");
             let frame: Frame = borsh::from_slice(&frame).expect("replicas send nothing malformed");
             self.frame(from, frame);
         }
         self.committed_by_the_wire();
     }
 
-    /// HotStuff-2 commits a block with certificates for it and a child in consecutive views. Chained HotStuff needs a grandchild too.
+    /// Records the commits that follow from the certificates on the wire. HotStuff-2 commits a block once it
+    /// and a child are certified in consecutive views. Chained HotStuff needs a grandchild too.
     fn committed_by_the_wire(&mut self) {
         let follows_its_parent = |block: &&Seen| {
             let is_next = block.justified.number() + 1 == block.view.number();
@@ -200,7 +202,7 @@ impl Statements {
         let mut committed = Vec::new();
         for (view, (block, _)) in &self.certified {
             let Some(newest) = self.blocks.get(block) else { continue };
-            assert_eq!(newest.view, *view, "a certificate of another view than its block's");
+            assert_eq!(newest.view, *view, "a certificate's view differs from its block's view");
             let mut child = Some(newest).filter(follows_its_parent);
             if self.committee.protocol() == Protocol::ChainedHotStuff {
                 child = child.and_then(|it| self.blocks.get(&it.parent)).filter(follows_its_parent);
@@ -212,7 +214,7 @@ impl Statements {
 
     fn frame(&mut self, from: ReplicaIndex, frame: Frame) {
         let kind = match frame {
-            Frame::Batch(_) => panic!("the listener writes proposals down whole"),
+            Frame::Batch(_) => panic!("the listener records complete proposals, never batches"),
             Frame::Endorsement(endorsement) => {
                 self.endorsement(from, endorsement);
                 "endorsement"
@@ -274,9 +276,9 @@ impl Statements {
     }
 
     fn endorsement(&mut self, from: ReplicaIndex, endorsement: Endorsement) {
-        // The document that its other signature covers is not here.
+        // Only the pledge is verified. The other signature covers a document that is not available here.
         let Endorsement { subject, digest, signer, signature: _, pledge } = endorsement;
-        assert_eq!(signer, from, "an endorsement in another's name");
+        assert_eq!(signer, from, "an endorsement's signer is not its sender");
         self.signed(signer, (kind::ENDORSEMENT, NO_PROTOCOL), &(&subject, digest), &pledge);
         self.say(signer, Slot::Endorsement(subject), digest);
     }
@@ -327,7 +329,8 @@ impl Statements {
         }
     }
 
-    /// The votes in a certificate, a quorum of distinct ones. Each certificate is looked at once.
+    /// Checks that a certificate has a quorum of distinct voters, and records their votes. Each certificate
+    /// is checked only once.
     fn votes(&mut self, certificate: QuorumCertificate) {
         if self.committee.protocol() == Protocol::Pbft {
             return self.pbft_certificate("commit", certificate);
@@ -358,7 +361,11 @@ impl Statements {
         let signers: BTreeSet<ReplicaIndex> = timeouts.iter().map(|part| part.signer).collect();
         assert!(signers.len() >= QUORUM, "a timeout certificate of {} in view {view}", signers.len());
         let highest = timeouts.iter().map(|part| part.high_qc_view).max();
-        assert_eq!(highest, Some(high_qc.view), "a timeout certificate proves its highest certificate");
+        assert_eq!(
+            highest,
+            Some(high_qc.view),
+            "a timeout certificate carries the highest quorum certificate of its signers"
+        );
         for part in timeouts {
             self.timeout(part.signer, view, part.high_qc_view, &part.signature);
         }
@@ -370,12 +377,12 @@ impl Statements {
         let header = &report.header;
         self.signed(header.replica, (kind::REPORT, NO_PROTOCOL), header, &report.signature);
         *self.heard.entry("report").or_default() += 1;
-        // The whole head is signed, its time as well.
+        // The signature covers the command's whole head, including the timestamp.
         self.say(header.replica, Slot::Report(header.window), Digest::of(head));
     }
 
-    /// Takes what stands in a replica's journal. What the wire has of that replica must stand there too, unless it is
-    /// older than everything of its kind in the journal.
+    /// Checks the statements in a replica's journal. Every statement of that replica on the wire must be in
+    /// the journal too, unless it is older than all journal entries of its kind.
     pub(crate) fn journal(&mut self, who: ReplicaIndex, journal: &Rules) {
         self.source = format!("the journal of {who}");
         let mut own: BTreeMap<Slot, Digest> = BTreeMap::new();
@@ -401,7 +408,7 @@ impl Statements {
             let is_forgotten = oldest.is_none_or(|oldest| slot < *oldest);
             assert!(
                 is_forgotten || own.contains_key(slot),
-                "{who} said {slot:?}, which its journal does not hold"
+                "{who} signed {slot:?}, which its journal does not hold"
             );
         }
         for (slot, digest) in own {

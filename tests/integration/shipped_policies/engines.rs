@@ -14,7 +14,7 @@ use super::{
 use quorate_ingest::form::Protocol;
 use quorate_types::Millis;
 
-/// What a counter had reached when the replica started.
+/// The value of each counter when the replica starts.
 const EARLIER: u32 = 1_000;
 
 /// Drops all requests during the incident, as when the sender is dead.
@@ -109,7 +109,7 @@ pub(super) enum Temporal {
     ShortWaits,
     /// Activities wait 8.2 s.
     LongWaits,
-    /// The same, and no activity arrives after the incident.
+    /// Activities wait 8.2 s, and none arrive after the incident.
     LongWaitsThenEmpty,
     Failures,
 }
@@ -187,7 +187,7 @@ pub(super) fn dagster(at: Moment, queued: u32, failed: u32, heartbeat_age: u32) 
     polled(at, "dagster", &samples)
 }
 
-/// Builds an OpenLineage event of one run of an Airflow task. Each run belongs to a DAG run of its own.
+/// Builds an OpenLineage event for one run of an Airflow task. Each run belongs to a separate DAG run.
 fn task_event(at: Moment, kind: &str, run: u32, job: &str, task: &Value) -> Value {
     let parent = json!({"run": {"runId": format!("01a2940a-0000-7000-8000-{run:012}")}});
     let facets = json!({"parent": parent, "airflow": {"task": task, "taskInstance": {"try_number": 1}}});

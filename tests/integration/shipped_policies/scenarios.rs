@@ -18,7 +18,7 @@ pub(super) struct Scenario {
     /// The lengths of the healthy phase, the incident and the recovery.
     pub(super) minutes: [u32; 3],
     pub(super) engine: fn(Moment) -> Vec<Body>,
-    /// The policies or instances that must react. The file's others must not.
+    /// The policies or instances that must react. The other policies in the file must not.
     pub(super) expected: &'static [(&'static str, Expect)],
 }
 
@@ -33,13 +33,13 @@ impl Scenario {
 pub(super) enum Expect {
     /// No finding when healthy, a finding in the incident, and none at the end.
     Finding,
-    /// The same, with a plan in the incident.
+    /// Like `Finding`, and the policy also makes a plan in the incident.
     Plan(Goal),
     /// No plan until the incident is over, and then one that undoes the response. Its condition also holds when healthy.
     Restore(Goal),
     /// A capacity model, which has a finding in every window, adds slots in the incident.
     ScaleUp,
-    /// The same, and it removes slots afterwards.
+    /// A capacity model adds slots in the incident and removes slots afterwards.
     ScaleUpAndDown,
 }
 

@@ -169,8 +169,9 @@ impl Replica {
                 return;
             }
             let commands = std::mem::take(&mut self.submitted).into_iter();
-            let commands =
-                commands.map(|command| Command::new(command.head, command.body).expect("it is small"));
+            let commands = commands.map(|command| {
+                Command::new(command.head, command.body).expect("the value is within the limit")
+            });
             let view = View::new(self.tip.view.number() + 1);
             let payload = Payload::new(commands.collect());
             let block = Arc::new(Block::new(view, ReplicaIndex::new(0), self.tip.clone(), payload));

@@ -1,4 +1,5 @@
-//! The API serves plans and bundles that the feed has evicted from Postgres, and reports those that it cannot serve.
+//! Checks that the API serves plans and bundles from Postgres after the feed has evicted them, and reports
+//! those that it cannot serve.
 
 use super::*;
 use axum::Extension;
@@ -28,11 +29,11 @@ fn chain(length: u64) -> Vec<Certified<Plan>> {
 async fn store(plans: &[Certified<Plan>]) -> (Writer, String) {
     let (mut writer, _, url) = fresh_store().await;
     let changes = plans.iter().map(|plan| Change::PlanLogged(plan.clone().into())).collect();
-    writer.apply(&block(1, changes), SIGNED).await.expect("it is next");
+    writer.apply(&block(1, changes), SIGNED).await.expect("the block has the next height");
     (writer, url)
 }
 
-/// Serves the API with these plans in memory. Without any, the target is a removed one.
+/// Serves the API with these plans in memory. If there are none, the target is treated as removed.
 async fn serve(in_memory: &[Certified<Plan>], database: &str) -> ReplicaClient {
     let mut feed = Feed::new(fixtures::verified_root(), in_memory.first().map(|_| target()));
     in_memory.iter().for_each(|plan| assert!(feed.log_plan(plan.clone())));
@@ -48,14 +49,15 @@ fn envelopes(plans: &[Certified<Plan>]) -> Vec<Envelope> {
     plans.iter().map(|plan| plan.envelope().clone()).collect()
 }
 
-/// Asks and parses as released agents and clients do. Also returns whether the response is marked as incomplete.
+/// Requests and parses plans as released agents and clients do. Also returns whether the response is marked
+/// as incomplete.
 async fn released_request(replica: &ReplicaClient, after: u64) -> (Vec<Envelope>, bool) {
     let address = replica.url().trim_start_matches("http://");
     let mut stream = tokio::net::TcpStream::connect(address).await.expect("it listens");
     let request = format!("GET /v1/plans?target={}&after={after} HTTP/1.0\r\n\r\n", target());
     stream.write_all(request.as_bytes()).await.expect("it reads");
     let mut response = String::new();
-    stream.read_to_string(&mut response).await.expect("it answers");
+    stream.read_to_string(&mut response).await.expect("the request gets a response");
     let (headers, body) = response.split_once("\r\n\r\n").expect("it is HTTP");
     let Plans { plans } = from_strict_json(body.as_bytes()).expect("it has no unknown field");
     (plans, headers.contains("quorate-plans-unavailable: true"))
@@ -68,7 +70,7 @@ async fn evicted_plans_are_served_from_the_database_to_new_and_released_clients(
     let (_writer, url) = store(&plans[..69]).await;
     let replica = serve(&plans[68..], &url).await;
     for (limit, first) in [(1, 69), (20, 50), (100, 0)] {
-        let history = replica.plans(&target(), limit).await.expect("it answers");
+        let history = replica.plans(&target(), limit).await.expect("the request gets a response");
         assert_eq!((Vec::from(history.plans), history.unavailable), (envelopes(&plans[first..]), None));
     }
     let newest_64 = (envelopes(&plans[6..22]), false);
@@ -85,12 +87,12 @@ async fn plans_that_the_database_lacks_or_cannot_serve_are_reported_as_unavailab
         [(url.clone(), 3, "does not have them"), (url.replace("test_", "missing_"), 1, "cannot read")];
     for (url, served, reason) in cases {
         let replica = serve(&plans[3..], &url).await;
-        let history = replica.plans(&target(), 20).await.expect("it answers");
+        let history = replica.plans(&target(), 20).await.expect("the request gets a response");
         assert_eq!(history.plans.len(), served);
         assert!(history.unavailable.as_ref().is_some_and(|it| it.contains(reason)), "{history:?}");
         assert!(released_request(&replica, 0).await.1);
         assert_eq!(released_request(&replica, 39).await, (envelopes(&plans[3..]), false));
-        assert_eq!(replica.plans(&target(), 1).await.expect("it answers").unavailable, None);
+        assert_eq!(replica.plans(&target(), 1).await.expect("the request gets a response").unavailable, None);
     }
 }
 
@@ -113,7 +115,7 @@ async fn a_restart_loads_bundles_within_a_byte_limit_and_the_rest_is_served_from
     let bundles = [vec![1; 10], vec![2; 8 << 20], vec![3; 10]];
     for (height, bundle) in (1..).zip(&bundles) {
         let block = AppliedBlock { bundles: vec![bundle.as_slice().into()], ..block(height, Vec::new()) };
-        writer.apply(&block, SIGNED).await.expect("it is next");
+        writer.apply(&block, SIGNED).await.expect("the block has the next height");
     }
     assert!(writer.newest_documents(64).await.expect("the server answers").bundles == bundles[2..]);
     let replica = serve(&[], &url).await;

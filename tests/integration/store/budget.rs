@@ -1,4 +1,4 @@
-//! Large windows as arrays, and what goes when a database is over its budget.
+//! Tests packing large windows into arrays, and what is deleted when a database exceeds its size budget.
 
 use super::*;
 use quorate_documents::rules::Rules;
@@ -7,12 +7,13 @@ use quorate_store::Budget;
 pub(super) const PACKING: Budget = Budget { may_pack: true, most_bytes: None };
 const DAY: Millis = Millis::from_secs(86_400);
 
-/// The usual window with its extreme values, and so much more that it is packed. Series come and go with the cycle.
+/// Returns the standard test window with enough extra series and readings to be packed. The set of series
+/// varies with the cycle.
 pub(super) fn large_window(start: UnixMillis, cycle: u64) -> ClosedWindow {
     let mut window = closed_window(start, cycle);
     window.readings = window.readings.iter().cycle().take(1_100).copied().collect();
     for number in (0..1_500_u64).filter(|number| !(number + cycle).is_multiple_of(7)) {
-        // From negative billionths to more than 64 bits hold.
+        // The values, in billionths, range from negative numbers to numbers that do not fit in 64 bits.
         let value = (i128::from(number) - 700).pow(7);
         let statistics = [
             (Statistic::Last, interval(value, value, value)),
@@ -35,7 +36,7 @@ async fn large_windows_come_back_exactly_and_are_packed_only_under_rules_2() {
         writer
             .apply(&block(1, windows.clone().map(Change::WindowClosed).into()), SIGNED)
             .await
-            .expect("it is next");
+            .expect("the block has the next height");
         for window in &windows {
             assert_eq!(store.values(window.window.start(WINDOW)).await, values_of(window));
         }
@@ -55,7 +56,7 @@ async fn large_windows_come_back_exactly_and_are_packed_only_under_rules_2() {
 async fn sweep(writer: &mut Writer, most_bytes: Option<i64>) {
     writer.set_budget(Budget { most_bytes, ..PACKING });
     let keep = NonZeroU32::new(14).expect("not zero");
-    while writer.sweep(keep, MIDNIGHT).await.expect("nobody is in the way").has_more {}
+    while writer.sweep(keep, MIDNIGHT).await.expect("no other session holds a lock").has_more {}
 }
 
 #[tokio::test]
@@ -66,7 +67,7 @@ async fn over_its_budget_a_database_loses_its_oldest_days_but_neither_today_nor_
     changes.extend(
         (1..=4).map(|cycle| Change::WindowClosed(large_window(MIDNIGHT.minus(DAY.times(4 - cycle)), cycle))),
     );
-    writer.apply(&block(1, changes), SIGNED).await.expect("it is next");
+    writer.apply(&block(1, changes), SIGNED).await.expect("the block has the next height");
     sweep(&mut writer, None).await;
     let mut connection = PgConnection::connect(&url).await.expect("the server answers");
     let size = "SELECT sum(pg_total_relation_size(relid))::bigint FROM pg_stat_user_tables";
@@ -90,7 +91,7 @@ async fn heads_are_kept_as_long_as_windows_or_as_far_as_their_budget_goes() {
                   SELECT 1, 0, 1000 - age, sha256(''), from_unix_ms($1) - age * interval '1 hour', repeat('x', 1000)::bytea, 1
                   FROM generate_series(0, 999) AS age";
     let now = i64::try_from(MIDNIGHT.as_millis()).expect("it fits");
-    sqlx::query(hourly).bind(now).execute(&mut connection).await.expect("they are heads");
+    sqlx::query(hourly).bind(now).execute(&mut connection).await.expect("the heads are inserted");
     for (most, left) in [(None, 14 * 24 + 1), (Some(10_000_000), 101), (Some(1), 1)] {
         sweep(&mut writer, most).await;
         assert_eq!((count(&url, "heads").await, count(&url, "heads WHERE number = 1000").await), (left, 1));

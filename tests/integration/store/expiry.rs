@@ -5,7 +5,8 @@ use quorate_knowledge::conduct::Fact;
 
 const DAY: Millis = Millis::from_secs(86_400);
 
-/// Stores one block for each of the last five days. Each has its window, a series of its own, and a row for each of the other tables.
+/// Stores one block for each of the last five days. Each block has a window, a series unique to that day, and
+/// a row for each of the other tables.
 async fn store_five_days() -> (Writer, String) {
     let (mut writer, _, url) = fresh_store().await;
     for height in 1..=5 {
@@ -39,7 +40,7 @@ async fn store_five_days() -> (Writer, String) {
             Change::PlanLogged(plan.clone().into()),
             logged(receipt(plan.digest(), Outcome::Applied {}, height)),
         ];
-        writer.apply(&block(height, changes), SIGNED).await.expect("it is next");
+        writer.apply(&block(height, changes), SIGNED).await.expect("the block has the next height");
     }
     (writer, url)
 }

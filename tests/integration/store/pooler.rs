@@ -1,4 +1,5 @@
-//! The store through a real PgBouncer: whole sessions are as good as the server itself, transactions are refused.
+//! Tests the store through a real PgBouncer. Session pooling works like a direct connection, and transaction
+//! pooling is refused.
 
 use std::{
     fs,
@@ -14,7 +15,7 @@ use super::*;
 use quorate_runtime::causes::with_causes;
 use tempfile::TempDir;
 
-/// A running PgBouncer, which ends with the test.
+/// A PgBouncer process that is killed on drop.
 struct Pooler {
     process: Child,
     port: u16,
@@ -23,20 +24,21 @@ struct Pooler {
 
 impl Drop for Pooler {
     fn drop(&mut self) {
-        // One that has ended needs neither.
+        // The process may already have exited, so errors are ignored.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
 impl Pooler {
-    /// Before the server of this URL, with these settings.
+    /// Starts PgBouncer with these settings in front of the server at `url`.
     async fn start(url: &str, settings: &str) -> Self {
         let host = url.split("host=").nth(1).and_then(|rest| rest.split('&').next()).expect("it has a host");
         let socket = host.replace("%2F", "/").replace("%2D", "-").replace("%2E", ".");
         let owner = fs::metadata(&socket).expect("the server has a socket");
-        let folder = tempfile::tempdir().expect("a folder for the test");
-        fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755)).expect("it is ours");
+        let folder = tempfile::tempdir().expect("a temporary directory can be created");
+        fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755))
+            .expect("the test owns this file or process");
         let port =
             TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr()).expect("a free port").port();
         let file = folder.path().join("pgbouncer.ini");
@@ -44,12 +46,12 @@ impl Pooler {
             "[databases]\n* = host={socket} port=5432 user=quorate\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\n\
              auth_type = any\nunix_socket_dir =\n{settings}\n"
         );
-        fs::write(&file, text).expect("the folder is ours");
+        fs::write(&file, text).expect("the test directory is writable");
         let installed = "/usr/sbin/pgbouncer";
         let program = if fs::exists(installed).unwrap_or_default() { installed } else { "pgbouncer" };
         let mut command = Command::new(program);
         command.arg(&file).current_dir("/").stderr(Stdio::null());
-        // It refuses to be root's, as the server does.
+        // Like Postgres, PgBouncer refuses to run as root.
         if owner.uid() != fs::metadata(folder.path()).expect("it is there").uid() {
             command.uid(owner.uid()).gid(owner.gid());
         }
@@ -60,7 +62,7 @@ impl Pooler {
         Self { process, port, _folder: folder }
     }
 
-    /// As a provider shows it, for the database of this URL.
+    /// Returns the pooler's URL for the database in `url`, in the form that a hosting provider would display.
     fn url(&self, url: &str) -> String {
         let database = url.trim_start_matches("postgres:///").split('?').next().expect("it has a name");
         format!(
@@ -79,13 +81,13 @@ async fn a_pooler_that_hands_out_sessions_is_as_good_as_the_server() {
             open(&pooler.url(&url), identity()).await.unwrap_or_else(|error| panic!("{error:?}"));
         let next = writer.applied().height.number() + 1;
         assert_eq!(
-            writer.apply(&block(next, vec![]), SIGNED).await.expect("it is next"),
+            writer.apply(&block(next, vec![]), SIGNED).await.expect("the block has the next height"),
             ApplyOutcome::Applied
         );
         let refused = open(&url, identity()).await.expect_err("the lock holds behind the pooler, too");
         assert!(refused.to_string().contains("in use by quorate r1 (process 77)"), "{refused}");
         writer.close().await;
-        // The pooler gives the session's lock back.
+        // Wait until the pooler releases the session's lock.
         while let Err(ConnectError::InUse { .. }) = open(&url, identity()).await {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -97,7 +99,7 @@ async fn a_pooler_that_hands_out_transactions_is_refused_with_the_reason() {
     let url = fresh_database().await;
     for room in ["", "default_pool_size = 1"] {
         let pooler = Pooler::start(&url, &format!("pool_mode = transaction\n{room}")).await;
-        let refused = open(&pooler.url(&url), identity()).await.expect_err("it has no sessions");
+        let refused = open(&pooler.url(&url), identity()).await.expect_err("transaction pooling is refused");
         assert!(matches!(refused, ConnectError::TransactionPooler), "{refused:?}");
         assert!(refused.to_string().contains("pool_mode = session"), "{refused}");
         assert_eq!(refused.trouble(), StoreTrouble::Refused);
@@ -108,14 +110,14 @@ async fn a_pooler_that_hands_out_transactions_is_refused_with_the_reason() {
 async fn what_a_pooler_refuses_is_told_as_its_own() {
     let url = fresh_database().await;
     let pooler = Pooler::start(&url, "pool_mode = session\nmax_client_conn = 1").await;
-    // Whoever looked whether the pooler was ready may not have left yet.
+    // The connection of the readiness probe may still be open, so retry.
     let writer = loop {
         match open(&pooler.url(&url), identity()).await {
             Ok(writer) => break writer,
             Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
         }
     };
-    let refused = open(&pooler.url(&url), identity()).await.expect_err("it has room for one client");
+    let refused = open(&pooler.url(&url), identity()).await.expect_err("the pooler allows only one client");
     let told = with_causes(&refused);
     assert!(told.starts_with("a connection pooler before the database refuses the connection: "), "{told}");
     drop(writer);

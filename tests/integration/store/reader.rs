@@ -1,4 +1,4 @@
-//! What the tables hold, read back by queries of the tests' own.
+//! Reads the tables back with queries that are independent of the production code.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use quorate_knowledge::log::change::ClosedWindow;
 use quorate_types::{Digest, Quantity, UnixMillis};
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Row as _, postgres::PgRow};
 
-/// Reads a replica's database over a connection of its own for each question.
+/// A reader for a replica's database that opens a new connection for each query.
 pub(super) struct Reader(pub(super) String);
 
 #[derive(Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub(super) struct StoredPlan {
     pub(super) logged_at: UnixMillis,
 }
 
-/// One statistic of a series, as three numbers of billionths.
+/// The low, median and high values in billionths, by series key and statistic.
 pub(super) type Values = BTreeMap<(Vec<u8>, String), [i128; 3]>;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -66,14 +66,14 @@ impl Reader {
         sqlx::query(AssertSqlSafe(query)).fetch_all(&mut connection).await.expect("the tables are there")
     }
 
-    /// Height, digest and agreed time of the newest applied block.
+    /// Returns the height, digest and agreed time of the newest applied block.
     pub(super) async fn applied(&self) -> (i64, Vec<u8>, i64) {
         let rows =
             self.rows("SELECT height, digest, to_unix_ms(agreed_time) FROM applied_height".into()).await;
         (rows[0].get(0), rows[0].get(1), rows[0].get(2))
     }
 
-    /// All logged plans, oldest first.
+    /// Returns all logged plans, oldest first.
     pub(super) async fn plans(&self) -> Vec<StoredPlan> {
         let query = "SELECT seq, state, effect, body, envelope, to_unix_ms(logged_at) AS logged_at
                      FROM plans JOIN certificates ON plan = digest ORDER BY seq";
@@ -88,14 +88,15 @@ impl Reader {
         self.rows(query.into()).await.iter().map(plan).collect()
     }
 
-    /// What became of the only plan.
+    /// Returns the state of the only stored plan.
     pub(super) async fn plan_state(&self) -> String {
         let plans = self.plans().await;
         let [plan] = plans.as_slice() else { panic!("{plans:?}") };
         plan.state.clone()
     }
 
-    /// Outcome, states before and after, and envelope of a plan's receipts, oldest first.
+    /// Returns the outcome, the states before and after, and the envelope of each of a plan's receipts,
+    /// oldest first.
     pub(super) async fn receipts(&self, plan: Digest) -> Vec<(String, DesiredState, DesiredState, Vec<u8>)> {
         let query = format!(
             "SELECT outcome, state_before::text, state_after::text, envelope
@@ -106,7 +107,7 @@ impl Reader {
         self.rows(query).await.iter().map(receipt).collect()
     }
 
-    /// All closed windows, oldest first.
+    /// Returns all closed windows, oldest first.
     pub(super) async fn windows(&self) -> Vec<StoredWindow> {
         let query =
             "SELECT to_unix_ms(start_at) AS start, cycle, window_index, to_unix_ms(closed_at) AS closed_at,
@@ -142,7 +143,7 @@ impl Reader {
         self.rows(query).await.iter().map(reading).collect()
     }
 
-    /// Every statistic of every series in the window that starts then.
+    /// Returns every statistic of every series in the window that starts at `start`.
     pub(super) async fn values(&self, start: UnixMillis) -> Values {
         let query = format!(
             "SELECT key, statistic, low::text, median::text, high::text
@@ -156,7 +157,7 @@ impl Reader {
         self.rows(query).await.iter().map(value).collect()
     }
 
-    /// All findings, newest first.
+    /// Returns all findings, newest first.
     pub(super) async fn findings(&self) -> Vec<StoredFinding> {
         let query =
             "SELECT cycle, policy, symptom, window_index, to_unix_ms(since) AS since, observed_low::text,
@@ -175,14 +176,15 @@ impl Reader {
         self.rows(query.into()).await.iter().map(finding).collect()
     }
 
-    /// Number, body and envelope of the newest certified head.
+    /// Returns the number, body and envelope of the newest certified head.
     pub(super) async fn head(&self) -> Option<(i64, Vec<u8>, Vec<u8>)> {
         let query = "SELECT number, body, envelope FROM heads WHERE envelope IS NOT NULL ORDER BY number DESC LIMIT 1";
         self.rows(query.into()).await.first().map(|row| (row.get(0), row.get(1), row.get(2)))
     }
 }
 
-/// `numeric(39, 9)` is printed with nine digits after the point: without the point it counts billionths.
+/// Parses a `numeric(39, 9)` as billionths. Postgres prints nine decimal places, so removing the point is
+/// enough.
 fn nanos(decimal: &str) -> i128 {
     decimal.replacen('.', "", 1).parse().expect("a number of billionths")
 }
@@ -197,7 +199,7 @@ fn ends_of(interval: &Interval) -> [i128; 3] {
 }
 
 fn milliseconds(time: UnixMillis) -> i64 {
-    i64::try_from(time.as_millis()).expect("a time of this age")
+    i64::try_from(time.as_millis()).expect("the time fits in an i64")
 }
 
 fn number(number: u64) -> i64 {
@@ -243,7 +245,7 @@ impl From<&ClosedWindow> for StoredWindow {
     }
 }
 
-/// By replica, the names of the sources of which it missed samples, as JSON.
+/// Returns a JSON object that maps each replica to the names of the sources whose samples it missed.
 fn missed_sources(closed: &ClosedWindow) -> Option<String> {
     let missed = closed.reporters.iter().filter_map(|(replica, missed)| match missed {
         Missed::Of(sources) => Some(format!("\"{replica}\": [\"{}\"]", sources.names().join("\", \""))),
@@ -268,7 +270,7 @@ impl StoredFinding {
     }
 }
 
-/// What the window's series should be stored as.
+/// Returns the values that the store should hold for the window's series.
 pub(super) fn values_of(closed: &ClosedWindow) -> Values {
     let of_series = |(key, statistics): (&SeriesKey, &BTreeMap<_, Interval>)| {
         let key = borsh::to_vec(key).expect("writing to memory does not fail");

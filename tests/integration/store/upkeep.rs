@@ -1,4 +1,4 @@
-//! Whose database it is, what keeps a replica from it, and tables that come and go with the days.
+//! Tests database ownership, connection errors, and the creation and removal of daily partitions.
 
 use super::*;
 use flate2::read::GzDecoder;
@@ -15,19 +15,22 @@ async fn a_database_serves_one_replica_of_one_cluster_and_never_an_earlier_epoch
         StoreIdentity { epoch: Epoch::new(1), ..identity() },
     ];
     for other in others {
-        let refused = open(&url, other).await.expect_err("it belongs to another");
+        let refused = open(&url, other).await.expect_err("the database belongs to another replica");
         assert_eq!(refused.trouble(), StoreTrouble::RefusedIdentity);
         let ConnectError::WrongReplica { cluster, epoch, replica } = refused else { panic!("{refused:?}") };
         assert_eq!(StoreIdentity { cluster, epoch, replica, ..identity() }, identity());
     }
-    assert_eq!(writer.apply(&block(1, vec![]), SIGNED).await.expect("it is next"), ApplyOutcome::Applied);
+    assert_eq!(
+        writer.apply(&block(1, vec![]), SIGNED).await.expect("the block has the next height"),
+        ApplyOutcome::Applied
+    );
 }
 
 #[tokio::test]
 async fn a_replica_keeps_its_database_in_the_next_epoch_where_its_place_and_its_views_are_others() {
     let (mut writer, _, url) = fresh_store().await;
     let last = block(1, vec![]);
-    writer.apply(&last, SIGNED).await.expect("it is next");
+    writer.apply(&last, SIGNED).await.expect("the block has the next height");
     writer.close().await;
 
     let genesis = Digest::of(b"the block that the epoch begins with");
@@ -37,7 +40,7 @@ async fn a_replica_keeps_its_database_in_the_next_epoch_where_its_place_and_its_
         begins: Some((last.header.height, genesis)),
         ..identity()
     };
-    let mut writer = open(&url, next).await.expect("it is the same replica's");
+    let mut writer = open(&url, next).await.expect("the database belongs to this replica");
     let found = writer.applied();
     assert_eq!(
         (found.height, found.signed_epoch, found.signed_view),
@@ -46,31 +49,34 @@ async fn a_replica_keeps_its_database_in_the_next_epoch_where_its_place_and_its_
     let mut first = block(2, vec![]);
     first.header.parent = genesis;
     let signed = View::new(1);
-    assert_eq!(writer.apply(&first, signed).await.expect("it is next"), ApplyOutcome::Applied);
+    assert_eq!(
+        writer.apply(&first, signed).await.expect("the block has the next height"),
+        ApplyOutcome::Applied
+    );
     writer.close().await;
-    let applied = open(&url, next).await.expect("it is the same replica's").applied();
+    let applied = open(&url, next).await.expect("the database belongs to this replica").applied();
     assert_eq!((applied.signed_epoch, applied.signed_view), (next.epoch, signed));
-    assert!(open(&url, identity()).await.is_err(), "an epoch that is over does not come back");
+    assert!(open(&url, identity()).await.is_err(), "an earlier epoch is refused");
 }
 
 #[tokio::test]
 async fn a_signed_height_never_falls_and_counts_only_until_an_earlier_program_stores_a_block() {
     let (mut writer, _, url) = fresh_store().await;
     writer.note_signed(SIGNED, Height::new(120));
-    writer.apply(&block(1, vec![]), SIGNED).await.expect("it is next");
+    writer.apply(&block(1, vec![]), SIGNED).await.expect("the block has the next height");
     writer.close().await;
-    let mut restarted = open(&url, identity()).await.expect("it is the same replica's");
-    restarted.apply(&block(2, vec![]), View::ZERO).await.expect("it is next");
+    let mut restarted = open(&url, identity()).await.expect("the database belongs to this replica");
+    restarted.apply(&block(2, vec![]), View::ZERO).await.expect("the block has the next height");
     restarted.close().await;
     let signed = async || {
-        let writer = open(&url, identity()).await.expect("it is the same replica's");
+        let writer = open(&url, identity()).await.expect("the database belongs to this replica");
         let applied = writer.applied();
         writer.close().await;
         (applied.signed_view, applied.signed_height.number())
     };
     assert_eq!(signed().await, (SIGNED, 120));
 
-    let mut earlier = PgConnection::connect(&url).await.expect("it runs");
+    let mut earlier = PgConnection::connect(&url).await.expect("the process is running");
     let moves = sqlx::raw_sql("UPDATE applied_height SET height = height + 1");
     moves.execute(&mut earlier).await.expect("the row is there");
     assert_eq!(signed().await, (SIGNED, 0));
@@ -91,7 +97,7 @@ async fn what_keeps_a_replica_from_its_database_says_whether_to_wait_and_never_r
         ("postgres://bob:hun?ter2@host/db".to_owned(), StoreTrouble::Refused),
     ];
     for (url, trouble) in cases {
-        let refused = open(&url, identity()).await.expect_err("nobody is there");
+        let refused = open(&url, identity()).await.expect_err("the connection fails");
         assert_eq!(refused.trouble(), trouble, "{url}: {refused:?}");
         let told = format!("{} {refused:?}", with_causes(&refused));
         assert!(!told.contains("hunter2") && !told.contains("ter2@"), "{told}");
@@ -101,13 +107,13 @@ async fn what_keeps_a_replica_from_its_database_says_whether_to_wait_and_never_r
 #[tokio::test]
 async fn a_second_writer_is_refused_by_name_until_the_first_is_gone() {
     let (mut first, _, url) = fresh_store().await;
-    first.apply(&block(1, vec![]), SIGNED).await.expect("it is next");
+    first.apply(&block(1, vec![]), SIGNED).await.expect("the block has the next height");
     let refused = open(&url, identity()).await.expect_err("the first one writes");
     assert_eq!(refused.trouble(), StoreTrouble::InUse);
     let told = refused.to_string();
     assert!(told.contains("in use by quorate r1 (process 77) (session "), "{told}");
     assert_eq!(first.apply(&block(2, vec![]), SIGNED).await.expect("it still writes"), ApplyOutcome::Applied);
-    // Without a goodbye, as when its process is killed.
+    // Drop the writer without closing it, as if its process were killed.
     drop(first);
     let mut second = loop {
         match open(&url, identity()).await {
@@ -117,17 +123,20 @@ async fn a_second_writer_is_refused_by_name_until_the_first_is_gone() {
         }
     };
     assert_eq!((second.applied().height, second.applied().signed_view), (Height::new(2), SIGNED));
-    assert_eq!(second.apply(&block(3, vec![]), SIGNED).await.expect("it is next"), ApplyOutcome::Applied);
+    assert_eq!(
+        second.apply(&block(3, vec![]), SIGNED).await.expect("the block has the next height"),
+        ApplyOutcome::Applied
+    );
 }
 
 #[tokio::test]
 async fn a_writer_that_lost_its_lock_is_shut_out_by_the_next_one() {
     let (mut first, _, url) = fresh_store().await;
-    // What a pooler that hands sessions on between transactions does.
+    // Simulate a second writer, which a pooler would let in if it reassigned sessions between transactions.
     sqlx::raw_sql("UPDATE replica_meta SET generation = generation + 1")
         .execute(&mut PgConnection::connect(&url).await.expect("the server answers"))
         .await
-        .expect("it is one row");
+        .expect("the row is updated");
     let refused = first.apply(&block(1, vec![]), SIGNED).await.expect_err("a newer process has the database");
     assert!(matches!(refused, ApplyError::Superseded), "{refused:?}");
 }
@@ -142,19 +151,22 @@ async fn tables_of_a_newer_or_another_program_are_refused_and_left_alone() {
         let (writer, _, url) = fresh_store().await;
         writer.close().await;
         let mut connection = PgConnection::connect(&url).await.expect("the server answers");
-        sqlx::raw_sql(AssertSqlSafe(change.to_owned())).execute(&mut connection).await.expect("it is a row");
-        let refused = open(&url, identity()).await.expect_err("they are not this program's");
+        sqlx::raw_sql(AssertSqlSafe(change.to_owned()))
+            .execute(&mut connection)
+            .await
+            .expect("the row is written");
+        let refused = open(&url, identity()).await.expect_err("the migrations are from another version");
         assert_eq!(refused.trouble(), StoreTrouble::RefusedTables);
         assert!(refused.to_string().contains(told), "{refused}");
         let generation: i64 = sqlx::query_scalar("SELECT generation FROM replica_meta")
             .fetch_one(&mut connection)
             .await
             .expect("it is there");
-        assert_eq!(generation, 1, "nothing was claimed");
+        assert_eq!(generation, 1, "the refused writer did not claim the database");
     }
 }
 
-/// The programs of rules 1 refuse a database in which a migration stands that they do not know.
+/// Releases with rules 1 refuse a database whose migration table lists an unknown migration.
 #[tokio::test]
 async fn what_was_added_is_recorded_where_the_programs_of_rules_1_do_not_look() {
     let (writer, _, url) = fresh_store().await;
@@ -181,8 +193,8 @@ async fn a_program_returns_to_a_database_that_a_newer_one_added_to() {
     )
     .execute(&mut connection)
     .await
-    .expect("it is a row");
-    open(&url, identity()).await.expect("what was added is no reason to refuse").close().await;
+    .expect("the row is written");
+    open(&url, identity()).await.expect("unknown additive migrations are accepted").close().await;
 }
 
 #[tokio::test]
@@ -193,13 +205,16 @@ async fn a_table_that_somebody_locks_is_told_as_locked_and_nothing_of_the_block_
     sqlx::query("LOCK TABLE series IN ACCESS EXCLUSIVE MODE")
         .execute(&mut *blocking)
         .await
-        .expect("it is free");
+        .expect("nothing else is using it");
     let first = block(1, vec![Change::WindowClosed(closed_window(MIDNIGHT, 1))]);
     let refused = writer.apply(&first, SIGNED).await.expect_err("the table is locked");
     assert_eq!(refused.trouble(), StoreTrouble::Locked, "{refused:?}");
     blocking.rollback().await.expect("the server answers");
     assert_eq!(count(&url, "block_headers").await, 0);
-    assert_eq!(writer.apply(&first, SIGNED).await.expect("it is next"), ApplyOutcome::Applied);
+    assert_eq!(
+        writer.apply(&first, SIGNED).await.expect("the block has the next height"),
+        ApplyOutcome::Applied
+    );
 }
 
 #[tokio::test]
@@ -208,24 +223,27 @@ async fn days_are_made_ahead_and_dropped_when_they_are_too_old_while_others_are_
     let day = Millis::from_secs(86_400);
     let window = |days| Change::WindowClosed(closed_window(MIDNIGHT.minus(day.times(days)), 5 - days));
     let old = vec![Change::TimeMoved(MIDNIGHT), Change::Malformed, window(4)];
-    writer.apply(&block(1, old), SIGNED).await.expect("it is next");
-    writer.apply(&block(2, (0..4).rev().map(window).collect()), SIGNED).await.expect("it is next");
+    writer.apply(&block(1, old), SIGNED).await.expect("the block has the next height");
+    writer
+        .apply(&block(2, (0..4).rev().map(window).collect()), SIGNED)
+        .await
+        .expect("the block has the next height");
     let mut reader = PgConnection::connect(&url).await.expect("the server answers");
     let keep = NonZeroU32::new(2).expect("two");
     let mut dropped = 0;
     loop {
-        let swept = writer.sweep(keep, MIDNIGHT).await.expect("nobody is in the way");
+        let swept = writer.sweep(keep, MIDNIGHT).await.expect("no other session holds a lock");
         dropped += swept.dropped;
         sqlx::query("SELECT * FROM dashboard_values")
             .fetch_all(&mut reader)
             .await
-            .expect("it is not in the way");
+            .expect("the sweep does not block reads");
         if !swept.has_more {
             break;
         }
     }
-    assert_eq!(dropped, 8, "two days of four tables");
-    assert_eq!(count(&url, "refusals").await, 0, "what was refused before the windows that are left");
+    assert_eq!(dropped, 8, "two daily partitions for each of four tables");
+    assert_eq!(count(&url, "refusals").await, 0, "refusals older than the remaining windows are deleted");
     let left: Vec<String> =
         partitions(&url).await.into_iter().filter(|name| name.starts_with("read")).collect();
     assert_eq!(left, ["readings_20261118", "readings_20261119", "readings_20261120", "readings_20261121"]);
@@ -234,7 +252,7 @@ async fn days_are_made_ahead_and_dropped_when_they_are_too_old_while_others_are_
     writer
         .apply(&block(3, vec![Change::WindowClosed(closed_window(MIDNIGHT.plus(day), 6))]), SIGNED)
         .await
-        .expect("its day was made ahead");
+        .expect("the day's partition was created in advance");
 }
 
 #[tokio::test]
@@ -242,17 +260,26 @@ async fn a_day_that_somebody_reads_for_long_is_dropped_by_a_later_sweep() {
     let (mut writer, _, url) = fresh_store().await;
     let old = MIDNIGHT.minus(Millis::from_secs(86_400 * 9));
     let window = Change::WindowClosed(closed_window(old, 1));
-    writer.apply(&block(1, vec![Change::TimeMoved(MIDNIGHT), window]), SIGNED).await.expect("it is next");
+    writer
+        .apply(&block(1, vec![Change::TimeMoved(MIDNIGHT), window]), SIGNED)
+        .await
+        .expect("the block has the next height");
     let mut other = PgConnection::connect(&url).await.expect("the server answers");
     let mut reading = other.begin().await.expect("the server answers");
-    sqlx::query("SELECT count(*) FROM merged_windows").execute(&mut *reading).await.expect("it answers");
+    sqlx::query("SELECT count(*) FROM merged_windows")
+        .execute(&mut *reading)
+        .await
+        .expect("the request gets a response");
     let keep = NonZeroU32::new(3).expect("three");
     let refused = writer.sweep(keep, MIDNIGHT).await.expect_err("the day is being read");
     assert_eq!(refused.trouble(), StoreTrouble::Locked, "{refused:?}");
     let next = block(2, vec![Change::WindowClosed(closed_window(MIDNIGHT, 2))]);
-    assert_eq!(writer.apply(&next, SIGNED).await.expect("it is next"), ApplyOutcome::Applied);
+    assert_eq!(
+        writer.apply(&next, SIGNED).await.expect("the block has the next height"),
+        ApplyOutcome::Applied
+    );
     reading.rollback().await.expect("the server answers");
-    let swept = writer.sweep(keep, MIDNIGHT).await.expect("nobody is in the way");
+    let swept = writer.sweep(keep, MIDNIGHT).await.expect("no other session holds a lock");
     assert_eq!((swept.dropped, swept.has_more), (3, false));
     assert!(partitions(&url).await.iter().all(|name| !name.ends_with("20261111")));
 }
@@ -261,27 +288,36 @@ async fn a_day_that_somebody_reads_for_long_is_dropped_by_a_later_sweep() {
 async fn a_days_table_that_was_detached_and_not_dropped_goes_and_its_day_takes_rows_again() {
     let (mut writer, _, url) = fresh_store().await;
     let keep = NonZeroU32::new(30).expect("thirty");
-    writer.apply(&block(1, vec![Change::TimeMoved(MIDNIGHT)]), SIGNED).await.expect("it is next");
-    writer.sweep(keep, MIDNIGHT).await.expect("nobody is in the way");
-    assert_eq!(writer.drop_leftovers().await.expect("nobody is in the way").dropped, 0);
+    writer
+        .apply(&block(1, vec![Change::TimeMoved(MIDNIGHT)]), SIGNED)
+        .await
+        .expect("the block has the next height");
+    writer.sweep(keep, MIDNIGHT).await.expect("no other session holds a lock");
+    assert_eq!(writer.drop_leftovers().await.expect("no other session holds a lock").dropped, 0);
     let mut other = PgConnection::connect(&url).await.expect("the server answers");
     sqlx::raw_sql("ALTER TABLE readings DETACH PARTITION readings_20261120")
         .execute(&mut other)
         .await
-        .expect("nobody is in the way");
+        .expect("no other session holds a lock");
     let next = block(2, vec![Change::WindowClosed(closed_window(MIDNIGHT, 1))]);
-    writer.apply(&next, SIGNED).await.expect_err("the day has no table that takes its rows");
+    writer.apply(&next, SIGNED).await.expect_err("the day has no attached partition");
 
     writer.close().await;
     let mut writer = open(&url, identity()).await.expect("the other connection is gone");
-    // Somebody looks at the table itself: it is left for the next time.
+    // Another session is reading the detached table, so it is left for the next sweep.
     let mut reading = other.begin().await.expect("the server answers");
-    sqlx::query("SELECT * FROM readings_20261120").execute(&mut *reading).await.expect("it answers");
+    sqlx::query("SELECT * FROM readings_20261120")
+        .execute(&mut *reading)
+        .await
+        .expect("the request gets a response");
     let refused = writer.drop_leftovers().await.expect_err("the table is being read");
     assert_eq!(refused.trouble(), StoreTrouble::Locked, "{refused:?}");
     reading.rollback().await.expect("the server answers");
-    assert_eq!(writer.sweep(keep, MIDNIGHT).await.expect("nobody is in the way").dropped, 1);
-    assert_eq!(writer.apply(&next, SIGNED).await.expect("it is next"), ApplyOutcome::Applied);
+    assert_eq!(writer.sweep(keep, MIDNIGHT).await.expect("no other session holds a lock").dropped, 1);
+    assert_eq!(
+        writer.apply(&next, SIGNED).await.expect("the block has the next height"),
+        ApplyOutcome::Applied
+    );
     assert!(partitions(&url).await.contains(&"readings_20261120".to_owned()));
 }
 
@@ -330,10 +366,13 @@ async fn rows_of_the_earlier_tables_are_still_there_after_the_upgrade() {
     assert_eq!(findings.iter().map(|found| found.cycle).collect::<Vec<_>>(), [2, 2, 1]);
     assert_eq!(store.plan_state().await, "applied");
     let mut window = closed_window(MIDNIGHT.plus(WINDOW), 3);
-    // A statistic that the earlier tables did not know, in a partition that was made then.
+    // Store a statistic that the old schema did not have, in a partition that was created under that schema.
     window.series.insert(series("later"), BTreeMap::from([(Statistic::P50, interval(1, 2, 3))]));
     let next = block(3, vec![Change::WindowClosed(window)]);
-    assert_eq!(writer.apply(&next, SIGNED).await.expect("it is next"), ApplyOutcome::Applied);
+    assert_eq!(
+        writer.apply(&next, SIGNED).await.expect("the block has the next height"),
+        ApplyOutcome::Applied
+    );
     // A second start finds nothing to upgrade.
     writer.close().await;
     assert_eq!(open(&url, identity()).await.expect("it opens").applied().height, Height::new(3));
@@ -378,7 +417,7 @@ async fn the_dashboards_queries_are_answered_by_these_tables() {
     writer
         .apply(&block(1, vec![Change::WindowClosed(budget::large_window(MIDNIGHT, 1))]), SIGNED)
         .await
-        .expect("it is next");
+        .expect("the block has the next height");
     let mut connection = PgConnection::connect(&url).await.expect("the server answers");
     let dashboard: serde_json::Value =
         serde_json::from_str(include_str!("../../../dashboards/decisions.json")).expect("it is JSON");
@@ -387,7 +426,7 @@ async fn the_dashboards_queries_are_answered_by_these_tables() {
     while let Some(value) = rest.pop() {
         let queries = ["rawSql", "query"].into_iter().filter_map(|name| value.get(name)?.as_str());
         for query in queries.filter(|query| query.starts_with("SELECT")) {
-            // What Grafana puts in the place of its macro and its variables.
+            // Substitute Grafana's macro and variables, as Grafana would.
             let query = query.replace("$__timeFilter(", "now() > (").replace("$statistic", "last");
             let query = query.replace("$series", "queued");
             let answered = sqlx::query(AssertSqlSafe(query.clone())).fetch_all(&mut connection).await;
@@ -407,7 +446,8 @@ async fn the_dashboards_queries_are_answered_by_these_tables() {
     assert_eq!(asked, 10);
 }
 
-/// Whoever restores a backup under a running replica first makes an empty database, then tables, rows and, last of all, keys.
+/// A restore under a running replica first creates an empty database, then the tables and rows, and the
+/// primary keys last.
 #[tokio::test]
 async fn a_database_that_is_being_restored_is_left_alone() {
     let empty = fresh_database().await;
@@ -418,11 +458,11 @@ async fn a_database_that_is_being_restored_is_left_alone() {
     let mut connection = PgConnection::connect(&empty).await.expect("the server answers");
     let tables = "SELECT count(*) FROM information_schema.tables WHERE table_schema = 'public'";
     let made: i64 = sqlx::query_scalar(tables).fetch_one(&mut connection).await.expect("it is a number");
-    assert_eq!(made, 0, "nothing stands in the backup's way");
-    open(&empty, identity()).await.expect("a new database is taken").close().await;
+    assert_eq!(made, 0, "no table was created that would block the restore");
+    open(&empty, identity()).await.expect("an empty database is accepted at startup").close().await;
 
     let without_key = "ALTER TABLE replica_meta DROP CONSTRAINT replica_meta_pkey";
-    sqlx::raw_sql(without_key).execute(&mut connection).await.expect("it has one");
+    sqlx::raw_sql(without_key).execute(&mut connection).await.expect("the table has a primary key");
     for refused in [open(&empty, identity()).await, again(&empty).await] {
         assert!(matches!(refused, Err(ConnectError::Restoring)), "{refused:?}");
     }

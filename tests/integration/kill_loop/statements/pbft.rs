@@ -1,4 +1,4 @@
-//! What replicas sign in PBFT, restated from docs/formats.md.
+//! Checks the statements that replicas sign in PBFT. The formats are reimplemented from docs/formats.md.
 
 use std::collections::BTreeSet;
 
@@ -14,14 +14,14 @@ const VIEW_CHANGE: u8 = 10;
 const NEW_VIEW: u8 = 11;
 
 impl Statements {
-    /// Takes a message, and returns the name of its kind.
+    /// Checks and records a PBFT message, and returns the name of its kind.
     pub(super) fn pbft(&mut self, from: ReplicaIndex, message: PbftMessage) -> &'static str {
         match message {
             PbftMessage::PrePrepare(proposal) => {
                 assert_eq!(
                     proposal.prepare.block,
                     proposal.block.id(),
-                    "a proposal of another block than it signs"
+                    "a proposal's block differs from the block that it signs"
                 );
                 self.block(&proposal.block);
                 self.pbft_vote("prepare", &proposal.prepare);
@@ -31,8 +31,9 @@ impl Statements {
             PbftMessage::Commit(vote) => self.pbft_vote("commit", &vote),
             PbftMessage::ViewChange(change) => self.view_change(change),
             PbftMessage::NewView(NewView { view, changes, signature }) => {
-                let primary =
-                    ReplicaIndex::new(u16::try_from(view.number() % REPLICAS as u64).expect("it is small"));
+                let primary = ReplicaIndex::new(
+                    u16::try_from(view.number() % REPLICAS as u64).expect("the value is within the limit"),
+                );
                 let said = Digest::of_value(&changes);
                 self.signed(primary, (NEW_VIEW, self.protocol()), &(view, said), &signature);
                 self.say(primary, Slot::Pbft("new view", view, Height::ZERO), said);
@@ -71,7 +72,8 @@ impl Statements {
         kind
     }
 
-    /// A quorum's commits decide a block.
+    /// Checks a prepare or commit certificate and records its votes. A commit certificate also commits its
+    /// block.
     pub(super) fn pbft_certificate(&mut self, kind: &'static str, certificate: QuorumCertificate) {
         if certificate.view == View::ZERO || !self.certificates.insert(Digest::of_value(&certificate)) {
             return;
@@ -96,11 +98,12 @@ impl Statements {
         "view change"
     }
 
-    /// A suspicion binds nobody, so only its signature is checked.
+    /// Checks only the signature of a suspicion, because a suspicion cannot conflict with another statement.
     fn suspicion(&self, who: ReplicaIndex, view: View, signature: &Signature) -> &'static str {
         let domain = (self.committee.cluster(), self.committee.epoch(), self.protocol());
-        let bytes = borsh::to_vec(&(b"quorate/suspicion/1\0", domain, view)).expect("memory takes all");
-        let key = self.committee.key(who).expect("replicas name members only");
+        let bytes = borsh::to_vec(&(b"quorate/suspicion/1\0", domain, view))
+            .expect("writing to memory does not fail");
+        let key = self.committee.key(who).expect("the signer is a committee member");
         assert!(key.verify(&bytes, signature).is_ok(), "a suspicion that {who} did not sign");
         "suspicion"
     }
